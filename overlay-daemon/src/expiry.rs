@@ -3,7 +3,6 @@
 
 use overlay_client::UnverifiedClaims;
 use overlay_core::node::CredentialExpiry;
-use overlay_protocol::grant::PeerTokens;
 use overlay_sidecar::format::time::{duration, rfc3339};
 use overlay_transport::credentials::KeySet;
 
@@ -31,9 +30,7 @@ impl ExpiryMonitor {
     pub(crate) fn check(&mut self, keys: &KeySet, metrics: &ReloadMetrics, unix_ms: u64) -> CredentialExpiry {
         if self.generation != Some(keys.generation()) {
             self.generation = Some(keys.generation());
-            let PeerTokens { version1, current } = keys.peer_tokens();
-            let expiries = [version1, current].map(|token| UnverifiedClaims::of(&token).exp);
-            let token = expiries.into_iter().flatten().min().map(|seconds| seconds.saturating_mul(1_000));
+            let token = UnverifiedClaims::of(&keys.peer_token().0).exp.map(|seconds| seconds.saturating_mul(1_000));
             self.expiry = CredentialExpiry { certificate: keys.not_after_ms(), token };
             metrics.set_token_expiry(token.unwrap_or_default());
         }

@@ -10,6 +10,8 @@ use crate::identity::{Incarnation, Topic, TopicFilter};
 use crate::limits::MAX_NAME_BYTES;
 use crate::message::{MessageId, PublisherNonce};
 use crate::object::ObjectName;
+use crate::record::{MIN_CLIENT_VERSION, MIN_DAEMON_VERSION};
+use crate::status::{Rejection, Status};
 use crate::transport::Transport;
 
 /// Bytes of a JSON payload, at most. Longer ones are rejected without parsing.
@@ -33,6 +35,10 @@ pub const MAX_NODE_BYTES: usize = 253;
 /// The longest label of a zone, as for any label's value in Kubernetes.
 pub const MAX_ZONE_BYTES: usize = 63;
 
+/// The answer to a program whose records this version no longer speaks.
+pub const TOO_OLD: Rejection =
+    Rejection::new(Status::BadRequest, "this program is too old for the daemon: upgrade it to 0.11 first");
+
 /// The first frame of a session, from the dialer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
@@ -42,9 +48,18 @@ pub struct Hello {
     /// Set only by daemons.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub daemon: Option<DaemonHello>,
-    /// The version of the records that a client publishes and receives. If it doesn't say, it is that of its first token.
+    /// The version of the records that a client publishes and receives. Daemons leave it out, and clients may.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub records: Option<u16>,
+}
+
+impl Hello {
+    /// Whether the sender must be refused with [`TOO_OLD`].
+    #[must_use]
+    pub fn is_too_old(&self) -> bool {
+        let is_old_client = self.records.is_some_and(|version| version < MIN_CLIENT_VERSION);
+        is_old_client || self.daemon.as_ref().is_some_and(DaemonHello::is_too_old)
+    }
 }
 
 /// What a daemon says of itself in HELLO.
@@ -54,8 +69,8 @@ pub struct DaemonHello {
     pub name: String,
     /// The incarnation of the process.
     pub incarnation: Incarnation,
-    /// The version of its gossip records. Daemons of version 1 don't say it.
-    #[serde(default = "first_version")]
+    /// The version of its gossip records. A daemon that doesn't say it is too old.
+    #[serde(default)]
     pub records: u16,
     /// The label of the machine on which it runs, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -72,6 +87,12 @@ impl DaemonHello {
         Self { name: name.into(), incarnation, records, node: None, zone: None }
     }
 
+    /// Whether its records are too old for this program, as a peer's or as a client's.
+    #[must_use]
+    pub fn is_too_old(&self) -> bool {
+        self.records < MIN_DAEMON_VERSION
+    }
+
     /// Whether its name, node and zone are within their limits.
     pub fn has_valid_lengths(&self) -> bool {
         let length = |label: &Option<String>| label.as_ref().map_or(0, String::len);
@@ -79,10 +100,6 @@ impl DaemonHello {
             && length(&self.node) <= MAX_NODE_BYTES
             && length(&self.zone) <= MAX_ZONE_BYTES
     }
-}
-
-const fn first_version() -> u16 {
-    1
 }
 
 /// The answer to HELLO.
@@ -246,7 +263,7 @@ pub struct Follow {
     /// Begin with what these counts don't cover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counts: Option<Counts>,
-    /// Where to begin without `counts`, or if the mesh does not count for now.
+    /// Where to begin without `counts`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<u64>,
     /// The last message that this same daemon process delivered.

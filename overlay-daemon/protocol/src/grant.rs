@@ -6,11 +6,12 @@ mod versions;
 use std::fmt;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::{SpiffeId, TenantId, TopicFilter};
 use crate::status::{Refusal, Rejection, Status};
-pub use versions::{PeerTokens, TOKEN_VERSION, Version1Action, Version1Claims, VersionedClaims};
+pub use versions::{TOKEN_VERSION, Version1Action, Version1Claims, VersionedClaims};
 
 /// The `sub` claim of tokens for clients on the Unix socket. Rejected on every other transport.
 pub const LOCAL_SUBJECT: &str = "local";
@@ -73,6 +74,16 @@ impl Action<'_> {
             _ => String::new(),
         };
         Refusal(rejection, detail)
+    }
+}
+
+/// The token that a daemon presents to its peers. Its `Debug` doesn't show it.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct PeerToken(pub Bytes);
+
+impl std::fmt::Debug for PeerToken {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("PeerToken")
     }
 }
 

@@ -33,6 +33,10 @@ pub use table::{Contact, Count, Item, Name, Retirement, Row, Stage, Table};
 
 /// The version of these records, which daemons tell each other in HELLO.
 pub const VERSION: u16 = 8;
+/// The lowest version that a daemon may name in HELLO.
+pub const MIN_DAEMON_VERSION: u16 = 8;
+/// The lowest version that a client may name in HELLO. Later ones have changed only what daemons send each other.
+pub const MIN_CLIENT_VERSION: u16 = 5;
 /// The first version with [`Envelope`]s. Records of earlier ones are translated: see [`version1`].
 pub const ENVELOPES_SINCE: u16 = 2;
 /// The first version whose daemons let others read their log.

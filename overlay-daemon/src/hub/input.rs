@@ -8,7 +8,7 @@ use overlay_core::readiness::{ReadinessReport, Shedding};
 use overlay_core::transfer::{Command, Naming, ObjectStats};
 use overlay_protocol::config::{DaemonConfig, PeerIndex, PeerTable};
 use overlay_protocol::frame::Frame;
-use overlay_protocol::grant::{Grant, PeerTokens, TokenKey};
+use overlay_protocol::grant::{Grant, PeerToken, TokenKey};
 use overlay_protocol::status::{Rejection, Status};
 use overlay_sync::{CountedBytes, ReadControl};
 use overlay_transport::credentials::KeyExchangeGroup;
@@ -68,7 +68,7 @@ pub enum Input {
         /// The keys whose tokens are trusted.
         token_keys: BTreeSet<TokenKey>,
         /// The tokens for peers.
-        peer_tokens: PeerTokens,
+        peer_token: PeerToken,
     },
     /// The engine of objects has handled events, or a deadline.
     Objects(Vec<Command>, ObjectStats),

@@ -174,9 +174,9 @@ impl HubState {
                 self.remove_session(id);
             }
             Input::DialFailed(peer, error) => self.node.handle_dial_failed(peer, &error),
-            Input::Keys { generation, token_keys, peer_tokens } => {
+            Input::Keys { generation, token_keys, peer_token } => {
                 self.node.handle_keys(generation, token_keys);
-                self.node.handle_token(peer_tokens);
+                self.node.handle_token(peer_token);
             }
             Input::Objects(commands, stats) => self.node.handle_object_commands(commands, stats),
             Input::LostObjects(lost) => self.node.handle_lost_objects(&lost, self.time),

@@ -79,8 +79,8 @@ pub async fn forward_keys(keys: Arc<Keys>, hub: mpsc::Sender<Input>) {
         let set = Arc::clone(&updates.borrow_and_update());
         let generation = set.generation();
         let token_keys = set.token_keys();
-        let peer_tokens = set.peer_tokens();
-        if hub.send(Input::Keys { generation, token_keys, peer_tokens }).await.is_err() {
+        let peer_token = set.peer_token();
+        if hub.send(Input::Keys { generation, token_keys, peer_token }).await.is_err() {
             return;
         }
     }

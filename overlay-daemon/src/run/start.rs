@@ -223,7 +223,7 @@ fn new_node(config: &DaemonConfig, peers: &PeersConfig, keys: &Keys, incarnation
     let keys = keys.current();
     let mut node = Node::new(config.clone(), peers, keys.identity().clone(), incarnation, clock.now());
     node.handle_keys(keys.generation(), keys.token_keys());
-    node.handle_token(keys.peer_tokens());
+    node.handle_token(keys.peer_token());
     node
 }
 

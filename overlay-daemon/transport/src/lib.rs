@@ -25,9 +25,6 @@ pub mod listen;
 pub mod socket;
 pub mod text;
 pub mod credentials;
-/// The name that [`credentials`] has in version 0.1.
-#[doc(hidden)]
-pub use credentials as kms;
 
 mod config;
 mod descriptors;

@@ -32,7 +32,7 @@ use overlay_tests::programs::{ensure_same_members, of_previous_release, recorded
 use overlay_tests::trust::NODE;
 use overlay_tests::wait::{self, DEADLINE, Poll};
 use overlay_tests::{http, objects, profile, programs};
-use overlay_transport::kms::Keys;
+use overlay_transport::credentials::Keys;
 use serde_json::{Value, json};
 
 /// Runs a command to its end, and returns its standard output.
@@ -82,7 +82,7 @@ fn certificates_and_tokens_are_accepted() -> Result<()> {
         let all = TopicFilter::all();
         let local = fs::read_to_string(release.join("token"))?;
         let daemon = Principal::Certificate(keys.current().identity().clone());
-        let peer = keys.current().peer_tokens().current;
+        let peer = keys.current().peer_token().0;
         for (token, principal, actions) in [
             (
                 local.trim().as_bytes(),

@@ -106,7 +106,7 @@ use overlay_protocol::config::{DaemonConfig, PeerIndex, PeerTable, PeersConfig};
 use overlay_protocol::control::{Hello, USER_AGENT};
 use overlay_protocol::counts::Cause;
 use overlay_protocol::frame::{AppProto, Frame};
-use overlay_protocol::grant::{PeerTokens, TokenKey};
+use overlay_protocol::grant::{PeerToken, TokenKey};
 use overlay_protocol::identity::{Incarnation, SpiffeId};
 use overlay_protocol::limits::working_memory;
 use overlay_protocol::session::{Role, Session, Timers};
@@ -395,10 +395,9 @@ impl Node {
         self.streams.objects.set_peers(self.peering.object_peers(&self.cx));
     }
 
-    /// Replaces the tokens that this daemon presents to peers. Renews open gossip streams, and retries rejected
-    /// streams.
-    pub fn handle_token(&mut self, tokens: impl Into<PeerTokens>) {
-        self.peering.streams.set_tokens(&mut self.cx, tokens.into());
+    /// Replaces the token that this daemon presents to peers. Renews open gossip streams, and retries rejected streams.
+    pub fn handle_token(&mut self, token: PeerToken) {
+        self.peering.streams.set_token(&mut self.cx, token);
     }
 
     /// Replaces the trusted token keys. Streams whose token was signed with another key end.

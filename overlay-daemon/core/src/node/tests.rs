@@ -15,7 +15,7 @@ mod signals;
 mod sim;
 mod steady_memory;
 mod tokens;
-mod version1;
+mod versions;
 
 use bytes::Bytes;
 use overlay_protocol::config::{Peer, PeerTable};

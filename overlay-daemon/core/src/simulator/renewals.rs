@@ -1,6 +1,8 @@
 //! A daemon gets a new token for its peers every few hours, and renews its streams with it. Applications must not notice
 //! that, and a fault that comes at the same time must break no promise.
 
+use overlay_protocol::grant::PeerToken;
+
 use super::credentials::peer_token;
 use super::directed::{FANOUT, NEWS, started, subscribe};
 use super::ground_truth::Gaps;
@@ -19,7 +21,7 @@ impl World {
         }
         let Some(daemon) = self.daemons.get_mut(&host) else { return };
         trace!(self.network, "daemon {host} gets a new token");
-        daemon.node.handle_token(peer_token(self.network.now));
+        daemon.node.handle_token(PeerToken(peer_token(self.network.now)));
         self.wake(host);
     }
 

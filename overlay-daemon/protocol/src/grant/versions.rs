@@ -1,7 +1,6 @@
 //! The versions of tokens. Version 1 has one list of `topics` for all its `actions`. Version 2 has the claims of
 //! [`Claims`]. The names of the claims tell them apart.
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Claims, ObjectRights, ValueRights};
@@ -23,7 +22,7 @@ pub struct Version1Claims {
     pub topics: Vec<TopicFilter>,
     /// What it allows.
     pub actions: Vec<Version1Action>,
-    /// See [`Claims::values`]. Only daemons of version 0.3 and later read them.
+    /// See [`Claims::values`].
     #[serde(flatten)]
     pub values: ValueRights,
     /// See [`Claims::nbf`].
@@ -124,36 +123,5 @@ impl From<AnyClaims> for VersionedClaims {
 impl From<VersionedClaims> for Claims {
     fn from(versioned: VersionedClaims) -> Self {
         versioned.claims
-    }
-}
-
-/// The tokens that a daemon presents to its peers: daemons read only the version that was current when they were
-/// released. No `Debug` output shows them.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct PeerTokens {
-    /// For peers whose records have version 1.
-    pub version1: Bytes,
-    /// For all others.
-    pub current: Bytes,
-}
-
-impl PeerTokens {
-    /// The token for a peer whose HELLO names this version of its records.
-    #[must_use]
-    pub fn for_records(&self, records: u16) -> Bytes {
-        if records < 2 { self.version1.clone() } else { self.current.clone() }
-    }
-}
-
-/// One token for all peers.
-impl From<Bytes> for PeerTokens {
-    fn from(token: Bytes) -> Self {
-        Self { version1: token.clone(), current: token }
-    }
-}
-
-impl std::fmt::Debug for PeerTokens {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("PeerTokens")
     }
 }

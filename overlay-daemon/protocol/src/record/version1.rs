@@ -6,7 +6,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::{BEGIN, CHUNK, GAP, IHAVE, MAX_IHAVE_IDS, MESSAGE, Publish, Record};
+use super::{BEGIN, CHUNK, IHAVE, MAX_IHAVE_IDS, MESSAGE, Record};
 use crate::identity::{Incarnation, SpiffeId, TenantId};
 use crate::message::{Digest, Envelope, MessageId, Origin, PublisherId, array, take};
 
@@ -119,21 +119,6 @@ pub fn to_version1(record: &Bytes, node: &SpiffeId) -> Option<Bytes> {
     Some(encode(kind, envelope.attributes | CROSSED, &envelope, (origin.time_ms, node), &payload))
 }
 
-/// Translates the record of an event for a client of version 1. `node` is the identity of this daemon's OverlayNode.
-#[must_use]
-pub fn to_version1_event(record: &Bytes, node: &SpiffeId) -> Bytes {
-    let (kind, origin, envelope, payload) = match Record::decode(record.clone()) {
-        Some(Record::Message { origin, envelope, payload }) => (MESSAGE, origin, envelope, payload),
-        Some(Record::Begin { origin, envelope }) => (BEGIN, origin, envelope, Bytes::new()),
-        Some(Record::Gap { missed, .. }) => {
-            let [a, b, c, d] = missed.to_be_bytes();
-            return Bytes::copy_from_slice(&[GAP, a, b, c, d]);
-        }
-        _ => return record.clone(), // a chunk is the same in both
-    };
-    encode(kind, envelope.attributes & !CROSSED, &envelope, (origin.time_ms, node), &payload)
-}
-
 /// A Message or Begin of version 1. Every daemon that sends a message must give it the same id.
 fn encode(kind: u8, attributes: u8, envelope: &Envelope, (time_ms, node): (u64, &SpiffeId), payload: &[u8]) -> Bytes {
     let topic = envelope.topic.as_str();
@@ -159,19 +144,6 @@ pub fn incarnation(envelope: &Envelope) -> Incarnation {
     Incarnation(u64::from_be_bytes([a, b, c, d, e, f, g, h]))
 }
 
-/// The id that a client of version 1 computes from the [event](to_version1_event) of a message.
-#[must_use]
-pub fn message_id(envelope: &Envelope, time_ms: u64, tenant: TenantId, node: &SpiffeId) -> MessageId {
-    let names = [envelope.topic.as_str().as_bytes(), node.as_str().as_bytes()];
-    id(
-        tenant,
-        envelope.attributes & !CROSSED,
-        names,
-        [incarnation(envelope).0, number(envelope), time_ms],
-        &envelope.hash,
-    )
-}
-
 fn id(tenant: TenantId, attributes: u8, [topic, node]: [&[u8]; 2], numbers: [u64; 3], hash: &Digest) -> MessageId {
     let [daemon, number, time_ms] = numbers.map(u64::to_be_bytes);
     let mut hasher = blake3::Hasher::new();
@@ -179,27 +151,6 @@ fn id(tenant: TenantId, attributes: u8, [topic, node]: [&[u8]; 2], numbers: [u64
         hasher.update(&u32::try_from(field.len()).unwrap_or(u32::MAX).to_be_bytes()).update(field);
     }
     MessageId(hasher.finalize().into())
-}
-
-/// Decodes the payload of a publisher's frame; none if it is malformed. Version 1 has neither numbers nor headers.
-#[must_use]
-pub fn decode_publish(mut from: Bytes) -> Option<Publish> {
-    match *from.first()? {
-        MESSAGE => {
-            from.advance(1);
-            Some(Publish::message(from))
-        }
-        BEGIN => {
-            from.advance(1);
-            let size = from.try_get_u32().ok()?;
-            let hash = array(&mut from)?;
-            if !from.is_empty() {
-                return None;
-            }
-            Some(Publish::begin(size, hash))
-        }
-        _ => Publish::decode(from).filter(|record| matches!(record, Publish::Chunk(_))),
-    }
 }
 
 #[cfg(test)]

@@ -16,10 +16,6 @@ use crate::text::decode_secret;
 /// The largest file that is read.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// What follows the name of the token for peers in the names of two optional files: the tokens for peers that read
-/// only tokens of version 1, and for all others.
-pub(super) const PEER_TOKEN_SUFFIXES: [&str; 2] = [".v1", ".v2"];
-
 /// Why a file of keys cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum KmsError {
@@ -76,21 +72,6 @@ impl KeyFile<'_> {
         self.try_read().map_err(|source| KmsError::Read { field: self.field, path: self.path.to_owned(), source })
     }
 
-    /// The path with `suffix` after the file's name.
-    pub(super) fn path_with(&self, suffix: &str) -> PathBuf {
-        let mut path = self.path.as_os_str().to_owned();
-        path.push(suffix);
-        path.into()
-    }
-
-    /// Reads the file at [`Self::path_with`]. Empty if there is none.
-    fn read_beside(&self, suffix: &str) -> Result<Zeroizing<Vec<u8>>, KmsError> {
-        match (KeyFile { path: &self.path_with(suffix), ..*self }).read() {
-            Err(KmsError::Read { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(Zeroizing::default()),
-            read => read,
-        }
-    }
-
     fn try_read(&self) -> io::Result<Zeroizing<Vec<u8>>> {
         let file = File::open(self.path)?;
         let size = file.metadata()?.len().min(MAX_FILE_BYTES);
@@ -135,8 +116,7 @@ impl<'a> KeyFiles<'a> {
     /// The files that [`Contents::read`] reads.
     pub(super) fn paths(&self) -> Vec<PathBuf> {
         let Self { certificate, key, ca, token_keys, peer_token, key_exchange: _ } = self;
-        let required = [certificate, key, ca, token_keys, peer_token].map(|file| file.path.to_owned());
-        required.into_iter().chain(PEER_TOKEN_SUFFIXES.map(|suffix| peer_token.path_with(suffix))).collect()
+        [certificate, key, ca, token_keys, peer_token].map(|file| file.path.to_owned()).into()
     }
 }
 
@@ -148,22 +128,16 @@ pub(super) struct Contents {
     pub(super) ca: Zeroizing<Vec<u8>>,
     pub(super) token_keys: Zeroizing<Vec<u8>>,
     pub(super) peer_token: Zeroizing<Vec<u8>>,
-    /// The tokens in [`PEER_TOKEN_SUFFIXES`]. Empty where there is no file.
-    pub(super) peer_token_versions: [Zeroizing<Vec<u8>>; 2],
 }
 
 impl Contents {
     /// Reads all files, and reports every one that cannot be read.
     pub(super) fn read(files: &KeyFiles<'_>) -> Result<Self, Vec<KmsError>> {
         let tls = Self::read_tls(files);
-        let [version1, current] = PEER_TOKEN_SUFFIXES.map(|suffix| files.peer_token.read_beside(suffix));
-        let peer_token_versions = [version1.map_err(|e| vec![e])?, current.map_err(|e| vec![e])?];
         let token_keys = files.token_keys.read();
         let peer_token = files.peer_token.read();
         match (tls, token_keys, peer_token) {
-            (Ok(tls), Ok(token_keys), Ok(peer_token)) => {
-                Ok(Self { token_keys, peer_token, peer_token_versions, ..tls })
-            }
+            (Ok(tls), Ok(token_keys), Ok(peer_token)) => Ok(Self { token_keys, peer_token, ..tls }),
             (tls, token_keys, peer_token) => {
                 let others = [token_keys.err(), peer_token.err()].into_iter().flatten();
                 Err(tls.err().into_iter().flatten().chain(others).collect())
@@ -192,7 +166,7 @@ impl Contents {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&[policy as u8]);
         let files = [&self.certificate, &self.key, &self.ca, &self.token_keys, &self.peer_token];
-        for file in files.into_iter().chain(&self.peer_token_versions) {
+        for file in files {
             hasher.update(&(file.len() as u64).to_le_bytes()).update(file);
         }
         hasher.finalize()

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use overlay_protocol::grant::{PeerTokens, TokenKey, VersionedClaims};
+use overlay_protocol::grant::{PeerToken, TokenKey};
 use overlay_protocol::identity::SpiffeId;
 use overlay_protocol::status::Rejection;
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ServerConfig, Side};
 
-use super::files::{Contents, KeyFile, KeyFiles, KmsError, PEER_TOKEN_SUFFIXES, parse_token};
+use super::files::{Contents, KeyFiles, KmsError, parse_token};
 use super::leaf::Leaf;
 use super::tls::{KeyGuard, QuicKeys, TlsMaterial};
 use super::token::{SignedClaims, TokenKeys};
@@ -30,7 +30,7 @@ pub struct KeySet {
     trust: TrustBundle,
     trust_digest: blake3::Hash,
     token_keys: TokenKeys,
-    peer_tokens: PeerTokens,
+    peer_token: PeerToken,
 }
 
 impl fmt::Debug for KeySet {
@@ -50,9 +50,9 @@ impl KeySet {
     ) -> Result<Self, Vec<KmsError>> {
         let tls = TlsMaterial::parse(files, contents, Side::Server, unix_ms).map_err(Vec::from);
         let keys = TokenKeys::parse(&contents.token_keys).map_err(|message| vec![files.token_keys.invalid(message)]);
-        let token = peer_tokens(&files.peer_token, contents).map_err(|error| vec![error]);
-        let (tls, token_keys, peer_tokens) = match (tls, keys, token) {
-            (Ok(tls), Ok(keys), Ok(token)) => (tls, keys, token),
+        let token = parse_token(&contents.peer_token).map_err(|message| vec![files.peer_token.invalid(message)]);
+        let (tls, token_keys, peer_token) = match (tls, keys, token) {
+            (Ok(tls), Ok(keys), Ok(token)) => (tls, keys, PeerToken(token)),
             (tls, keys, token) => {
                 return Err([tls.err(), keys.err(), token.err()].into_iter().flatten().flatten().collect());
             }
@@ -72,7 +72,7 @@ impl KeySet {
             trust: tls.trust,
             trust_digest: blake3::hash(&contents.ca),
             token_keys,
-            peer_tokens,
+            peer_token,
         })
     }
 
@@ -138,10 +138,10 @@ impl KeySet {
         self.trust_digest
     }
 
-    /// The tokens that this daemon presents to peers.
+    /// The token that this daemon presents to peers.
     #[must_use]
-    pub fn peer_tokens(&self) -> PeerTokens {
-        self.peer_tokens.clone()
+    pub fn peer_token(&self) -> PeerToken {
+        self.peer_token.clone()
     }
 
     /// The keys whose tokens are trusted.
@@ -153,21 +153,4 @@ impl KeySet {
     pub(super) fn verify_token(&self, token: &[u8]) -> Result<SignedClaims, Rejection> {
         self.token_keys.verify(token)
     }
-}
-
-/// The token that the configuration names, and for the other version the one beside it, if there is one. Whoever
-/// replaces the named file must not be overruled by a file that they don't know of.
-fn peer_tokens(file: &KeyFile<'_>, contents: &Contents) -> Result<PeerTokens, KmsError> {
-    let token = parse_token(&contents.peer_token).map_err(|message| file.invalid(message))?;
-    let claims = jsonwebtoken::dangerous::insecure_decode_claims::<VersionedClaims>(&token[..]);
-    let own = claims.ok().map(|claims| usize::from(claims.version) - 1);
-    let of = |version: usize| {
-        let text = &contents.peer_token_versions[version];
-        let path = file.path_with(PEER_TOKEN_SUFFIXES[version]);
-        if text.is_empty() || own == Some(version) {
-            return Ok(token.clone());
-        }
-        parse_token(text).map_err(|message| KeyFile { path: &path, ..*file }.invalid(message))
-    };
-    Ok(PeerTokens { version1: of(0)?, current: of(1)? })
 }

@@ -1,6 +1,6 @@
 //! Checks the token that a daemon presents to its peers, as they do.
 
-use overlay_protocol::grant::{Action, Grant, PeerTokens, Principal, SignedBy};
+use overlay_protocol::grant::{Action, Grant, Principal, SignedBy};
 use overlay_protocol::identity::{SpiffeId, TenantId};
 use overlay_protocol::status::Rejection;
 
@@ -22,11 +22,8 @@ pub(super) fn check(keys: &KeySet, audience: &SpiffeId, tenants: &[TenantId], un
 
 fn verify(keys: &KeySet, audience: &SpiffeId, tenants: &[TenantId], unix_ms: u64) -> Result<(), Rejection> {
     let daemon = Principal::Certificate(keys.identity().clone());
-    let PeerTokens { version1, current } = keys.peer_tokens();
-    [current, version1].iter().try_for_each(|token| {
-        let (claims, version, key) = keys.verify_token(token)?;
-        let signed_by = SignedBy { key, generation: keys.generation() };
-        let grant = Grant::new(claims, signed_by, audience, &daemon, unix_ms)?.with_version(version);
-        tenants.iter().try_for_each(|tenant| grant.permit(Action::Gossip, *tenant))
-    })
+    let (claims, version, key) = keys.verify_token(&keys.peer_token().0)?;
+    let signed_by = SignedBy { key, generation: keys.generation() };
+    let grant = Grant::new(claims, signed_by, audience, &daemon, unix_ms)?.with_version(version);
+    tenants.iter().try_for_each(|tenant| grant.permit(Action::Gossip, *tenant))
 }

@@ -8,7 +8,7 @@
 //! gossip stream for each tenant, and sends its records as requests.
 
 use bytes::Bytes;
-use overlay_protocol::control::{DaemonHello, Hello, HelloReply};
+use overlay_protocol::control::{DaemonHello, Hello, HelloReply, TOO_OLD};
 use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_protocol::grant::Grant;
 use overlay_protocol::record::version1::Received;
@@ -16,6 +16,7 @@ use overlay_protocol::record::{COUNTS_SINCE, ENVELOPES_SINCE, Record};
 use overlay_protocol::session::{Event, State};
 use overlay_protocol::status::{Reason, Rejection, Status};
 use overlay_protocol::time::{Millis, Time};
+use overlay_protocol::values::ClientVersion;
 
 use crate::admission::request_kind::RequestKind;
 use crate::gossip::LinkId;
@@ -28,7 +29,7 @@ use crate::node::model::request::{ENDS_STREAM, KEEPS_STREAM, NO_PAYLOAD};
 use crate::node::publish::answers;
 use crate::node::publish::uploads;
 use crate::node::state::publisher::Publisher;
-use crate::node::state::session_state::{ClientRecords, SessionKind, SessionState, StreamKind};
+use crate::node::state::session_state::{SessionKind, SessionState, StreamKind};
 use crate::values;
 
 impl Node {
@@ -57,11 +58,7 @@ impl Node {
             Event::Ping(ping) => self.handle_ping(id, &ping, arrival),
             Event::Pong(asked_at) => self.handle_pong(id, asked_at, time.now),
             Event::Hello(frame, hello) => self.handle_hello(id, &frame, hello, arrival),
-            Event::HelloAccepted(reply) => {
-                self.cx.sessions.output(Output::Established(id));
-                self.cx.sessions.schedule(id);
-                self.handle_daemon_hello(id, reply.daemon, time);
-            }
+            Event::HelloAccepted(reply) => self.handle_hello_accepted(id, reply, time),
             Event::HelloRejected(rejection) => {
                 if let Some(peer) = self.cx.peer_of(id) {
                     self.peering.health.note_problem(&mut self.cx, peer, PeerProblem::of_hello(&rejection));
@@ -169,20 +166,36 @@ impl Node {
     /// Establishes the session, or rejects it. A connection that was not admitted when it opened stays open until now,
     /// so that the answer to its HELLO can give the reason. `state.rejection` has that reason.
     fn answer_hello(&mut self, id: SessionId, frame: &Frame, hello: Hello, time: Time) {
+        if let Some(daemon) = hello.daemon.as_ref().filter(|daemon| daemon.is_too_old()) {
+            self.peering.note_too_old(&mut self.cx, id, daemon);
+        }
         let Some(state) = self.cx.sessions.get_mut(id) else { return };
-        if let Some(rejection) = state.rejection.clone() {
+        let rejection = if hello.is_too_old() { Some(TOO_OLD) } else { state.rejection.clone() };
+        if let Some(rejection) = rejection {
             self.cx.sessions.reject(id, frame, &rejection, ENDS_STREAM);
             return self.cx.sessions.close_when_sent(id);
         }
         let reply = HelloReply::new(self.cx.hello.clone(), self.cx.config.overlay.per_peer_inflight)
             .with_transports(&self.cx.config.accepted_transports());
         let response = state.protocol.answer_hello(frame, &reply);
-        // Remember which formats of records the other end can read, since it may be an older client.
-        state.records = hello.records.map(|version| ClientRecords::new(version, &self.cx.identity));
+        if hello.records.is_some() {
+            state.version = ClientVersion::Named;
+        }
         self.cx.sessions.push(id, response);
         self.cx.sessions.output(Output::Established(id));
         self.cx.sessions.schedule(id);
         self.handle_daemon_hello(id, hello.daemon, time);
+    }
+
+    /// Establishes a session that this daemon has dialed, unless the other daemon is too old.
+    fn handle_hello_accepted(&mut self, id: SessionId, reply: HelloReply, time: Time) {
+        if let Some(daemon) = reply.daemon.as_ref().filter(|daemon| daemon.is_too_old()) {
+            self.peering.note_too_old(&mut self.cx, id, daemon);
+            return self.cx.sessions.close(id, Some(Reason::Protocol));
+        }
+        self.cx.sessions.output(Output::Established(id));
+        self.cx.sessions.schedule(id);
+        self.handle_daemon_hello(id, reply.daemon, time);
     }
 
     /// Handles a frame of a publish stream, passes the resulting gossip on, and sends the answers that are due.

@@ -9,14 +9,15 @@
 //! A stream ends when its token expires, unless the other end has renewed it.
 
 use bytes::Bytes;
-use overlay_protocol::control::{Follow, LastMessage, MAX_TOPICS};
-use overlay_protocol::frame::{CHUNK_BYTES, Flags, Frame};
-use overlay_protocol::grant::{Action, Grant, Principal};
+use overlay_protocol::control::{Follow, LastMessage, MAX_TOPICS, TOO_OLD};
+use overlay_protocol::frame::{AppProto, CHUNK_BYTES, Flags, Frame};
+use overlay_protocol::grant::{Action, Grant, Principal, TOKEN_VERSION};
 use overlay_protocol::identity::TopicFilter;
 use overlay_protocol::message::{MessageId, PublisherId, PublisherNonce};
 use overlay_protocol::record::Record;
 use overlay_protocol::status::{Refusal, Rejection, Status};
 use overlay_protocol::time::Time;
+use overlay_protocol::values::ClientVersion;
 
 use crate::admission::request_kind::RequestKind;
 use crate::gossip::SubscriptionKind;
@@ -26,9 +27,8 @@ use crate::node::model::events::{Arrival, SessionId};
 use crate::node::model::peer_problem::{FOREIGN_TENANT, NOT_A_PEER};
 use crate::node::model::request::{ENDS_STREAM, KEEPS_STREAM, NO_PAYLOAD, Turn};
 use crate::node::model::start_request::StartRequest;
-use crate::node::publish::answers;
 use crate::node::state::publisher::Publisher;
-use crate::node::state::session_state::{ClientRecords, SessionState, StreamKind, Upload};
+use crate::node::state::session_state::{SessionState, StreamKind, Upload};
 
 /// The result of verifying a START's capability token in the session's reader. None if there was no token.
 pub(super) type VerifiedToken = Option<Result<Grant, Rejection>>;
@@ -84,7 +84,7 @@ impl Node {
 
     /// Checks the token and the tenant of a START, and only then parses its payload.
     fn decode_start(
-        &mut self,
+        &self,
         id: SessionId,
         start: &Frame,
         token: VerifiedToken,
@@ -93,9 +93,11 @@ impl Node {
         // The trusted keys may have changed since the reader verified the token.
         self.streams.tokens.check_key(grant.expiry().signed_by)?;
 
-        // If HELLO did not state the version of the client's records, the first token decides.
-        if let Some(state) = self.cx.sessions.get_mut(id) {
-            state.records.get_or_insert_with(|| ClientRecords::new(grant.version(), &self.cx.identity));
+        // A client that names no version has that of its token. Only messages have changed their layout since version 1,
+        // and a daemon may still present such a token for gossip.
+        let is_unnamed = self.cx.sessions.get(id).is_some_and(|state| state.version == ClientVersion::Unnamed);
+        if is_unnamed && grant.version() < TOKEN_VERSION && start.app == AppProto::PUBSUB {
+            return Err(TOO_OLD);
         }
         if !self.cx.config.overlay.tenants.contains(&start.tenant) {
             return Err(FOREIGN_TENANT);
@@ -228,8 +230,6 @@ impl Node {
                 return Err(Rejection::new(Status::NotFound, "the stream to renew is not open").into());
             }
         }
-        // A client of protocol version 1 expects all answers before the renewal's answer.
-        answers::answer_version1(&mut self.cx, id, old);
 
         // Move the stream's state and its queued frames to the new `corr_id`.
         let Some(state) = self.cx.sessions.get_mut(id) else { return Ok(()) };

@@ -19,7 +19,7 @@ use crate::node::Node;
 use crate::node::limits::admission;
 use crate::node::model::events::{Arrival, SessionId};
 use crate::node::model::request::{NO_PAYLOAD, Turn};
-use crate::node::state::session_state::{ClientRecords, StreamKind};
+use crate::node::state::session_state::StreamKind;
 use crate::node::streams::object_queue::stream_id;
 use crate::routine::STOPPING;
 use crate::values::Caller;
@@ -50,10 +50,7 @@ impl Node {
         let watched = if let Request::Watch { keys } = &request { keys.len() } else { 0 };
         let kind = StreamKind::Values { request_bytes: start.payload.len(), watched };
         let kind = admission::admit_stream(&self.cx, kind)?;
-        let version = match self.cx.sessions.get(id).and_then(|state| state.records.as_ref()) {
-            Some(ClientRecords::Current) => ClientVersion::Current,
-            _ => ClientVersion::BeforeCommits,
-        };
+        let version = self.cx.sessions.get(id).map_or(ClientVersion::Unnamed, |state| state.version);
         let caller = Caller { stream: stream_id(id, start.corr_id), grant, version };
         self.cx.values.handle_start(start.tenant, request, caller, time)?;
         self.cx.sessions.add_stream(id, start, kind);

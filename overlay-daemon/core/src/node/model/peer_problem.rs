@@ -77,6 +77,9 @@ pub enum PeerProblem {
     /// The peer rejected HELLO.
     #[error("it rejects the session: {0}")]
     SessionRejected(String),
+    /// This daemon no longer speaks the peer's version of the records.
+    #[error("it is too old for this daemon: upgrade it to 0.11 first")]
+    TooOld,
     /// The peer doesn't have this daemon in its peers file.
     #[error("its peers file does not list this daemon, with its name and identity")]
     NotListed,
@@ -98,7 +101,7 @@ impl PeerProblem {
         match self {
             Self::Unreachable(_) | Self::SessionEnded(_) | Self::NotListed => true,
             Self::SessionRejected(text) | Self::StreamRejected(text) => text == STOPPING.message,
-            Self::CertificateRefused(_) | Self::TokenRejected(_) | Self::PeerTokenRejected(_) => false,
+            Self::CertificateRefused(_) | Self::TooOld | Self::TokenRejected(_) | Self::PeerTokenRejected(_) => false,
         }
     }
 

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use overlay_protocol::backoff::{INITIAL_DELAY_MS, Jitter, MAX_DELAY_MS};
 use overlay_protocol::control::{Operation, json, parse};
 use overlay_protocol::frame::{AppProto, Flags, Frame};
-use overlay_protocol::grant::PeerTokens;
+use overlay_protocol::grant::PeerToken;
 use overlay_protocol::identity::{Incarnation, TenantId};
 use overlay_protocol::record::COUNTS_SINCE;
 use overlay_protocol::session::State;
@@ -57,22 +57,21 @@ fn tenant_up(cx: &mut Context, id: SessionId, tenant: TenantId, time: Time) {
 /// Opens and renews the streams. The streams themselves are stored in their sessions.
 #[derive(Debug)]
 pub(in crate::node) struct GossipStreams {
-    /// The capability tokens that this daemon presents to its peers. There are two, because the oldest peers read only
-    /// an earlier token format. `for_records` chooses one.
-    tokens: PeerTokens,
-    /// Incremented whenever `tokens` changes. A stream of an older generation needs renewal.
+    /// The capability token that this daemon presents to its peers.
+    token: PeerToken,
+    /// Incremented whenever `token` changes. A stream of an older generation needs renewal.
     generation: u64,
     jitter: Jitter,
 }
 
 impl GossipStreams {
     pub(in crate::node) fn new(incarnation: Incarnation) -> Self {
-        Self { tokens: PeerTokens::default(), generation: 0, jitter: Jitter::new(incarnation.0) }
+        Self { token: PeerToken::default(), generation: 0, jitter: Jitter::new(incarnation.0) }
     }
 
-    /// The token in the current format. The separate sessions that carry objects between peers present it too.
+    /// The token for gossip. The separate sessions that carry objects between peers present it too.
     pub(in crate::node) fn token(&self) -> &Bytes {
-        &self.tokens.current
+        &self.token.0
     }
 
     /// Backs off for at least `asked_ms` after a peer has rejected a stream. After too many rejections in a row, the
@@ -109,7 +108,6 @@ impl GossipStreams {
     /// Opens the gossip streams that a peer's session lacks, one for each tenant. Called when the session becomes
     /// active, and when a backoff ends.
     pub(in crate::node) fn open_gossip(&mut self, cx: &mut Context, id: SessionId) {
-        let tokens = self.tokens.clone();
         let token_generation = self.generation;
         for tenant in cx.config.overlay.tenants.clone() {
             // No stream is opened during a backoff. This method is called again when the backoff ends.
@@ -124,7 +122,7 @@ impl GossipStreams {
             if is_open || peer.streams.contains_key(&tenant) {
                 continue;
             }
-            let token = tokens.for_records(peer.records);
+            let token = self.token.0.clone();
             let kind = StreamKind::GossipOut { token_generation, renews: None };
             let payload = json(&Operation::Gossip {});
             match state.protocol.open_stream(AppProto::GOSSIP, tenant, token, payload, kind) {
@@ -251,7 +249,6 @@ impl GossipStreams {
     /// Renews this daemon's gossip streams to a peer that have an older token. From the START on,
     /// everything that is queued or sent belongs to the new stream.
     pub(in crate::node) fn renew_gossip(&mut self, cx: &mut Context, id: SessionId) {
-        let tokens = self.tokens.clone();
         let token_generation = self.generation;
         let Some(state) = cx.sessions.open_mut(id) else { return };
         let Some(peer) = state.peer() else { return };
@@ -259,7 +256,7 @@ impl GossipStreams {
         if state.protocol.state() != State::Active || peer.renew_at.is_some() {
             return;
         }
-        let token = tokens.for_records(peer.records);
+        let token = self.token.0.clone();
         let accepted: Vec<(TenantId, u64)> = peer.streams.iter().map(|(tenant, corr_id)| (*tenant, *corr_id)).collect();
         for (tenant, old) in accepted {
             let Some(state) = cx.sessions.get_mut(id) else { return };
@@ -337,10 +334,10 @@ impl GossipStreams {
         }
     }
 
-    /// Replaces the tokens. If they have changed, retries rejected streams and renews open streams.
-    pub(in crate::node) fn set_tokens(&mut self, cx: &mut Context, tokens: PeerTokens) {
-        if tokens != self.tokens {
-            self.tokens = tokens;
+    /// Replaces the token. If it has changed, retries rejected streams and renews open streams.
+    pub(in crate::node) fn set_token(&mut self, cx: &mut Context, token: PeerToken) {
+        if token != self.token {
+            self.token = token;
             self.generation += 1;
             for id in cx.sessions.linked() {
                 self.retry_gossip(cx, id);

@@ -157,6 +157,15 @@ impl Peering {
         }
     }
 
+    /// Reports a daemon that is refused for its version, if it is a configured peer.
+    pub(in crate::node) fn note_too_old(&mut self, cx: &mut Context, id: SessionId, daemon: &DaemonHello) {
+        let Some(state) = cx.sessions.get(id) else { return };
+        let Principal::Certificate(identity) = &state.principal else { return };
+        if let Some(peer) = self.names.recognize(&cx.peers, identity, &daemon.name, state.dialed) {
+            self.health.note_problem(cx, peer, PeerProblem::TooOld);
+        }
+    }
+
     /// Registers a recognized peer's session as a link, and opens its gossip streams.
     fn add_peer(
         &mut self,

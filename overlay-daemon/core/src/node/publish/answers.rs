@@ -14,23 +14,6 @@ use crate::node::model::request::KEEPS_STREAM;
 use crate::node::state::context::Context;
 use crate::node::state::session_state::StreamKind;
 
-/// Accepts and answers a stream's unconfirmed messages, if the client speaks version 1 of the wire format.
-///
-/// Call it before a renewal. A client of that older format expects the answers to all its messages before the answer to
-/// the renewal, so the daemon can't wait for a peer. For a newer client, the messages go on waiting, and are answered
-/// after the renewal.
-pub(in crate::node) fn answer_version1(cx: &mut Context, id: SessionId, corr_id: u64) {
-    if cx.sessions.get(id).is_none_or(|state| state.version1().is_none()) {
-        return;
-    }
-    if let Some(StreamKind::Publish { publisher, .. }) = cx.sessions.stream_kind_mut(id, corr_id) {
-        for request in publisher.accept_unconfirmed() {
-            cx.sessions.end_request(id, request);
-        }
-        send_answers(cx, id, corr_id);
-    }
-}
-
 /// Sends a publish stream's answers, up to the first message that is still unconfirmed.
 ///
 /// Call it whenever a message has been published or confirmed, since an answer may then be ready.

@@ -14,7 +14,7 @@ use overlay_protocol::frame::{CHUNK_BYTES, Flags, Frame};
 use overlay_protocol::limits::CONFIRM_MS;
 use overlay_protocol::message::digest;
 use overlay_protocol::message::{Envelope, MessageId};
-use overlay_protocol::record::{Chunk, Publish, version1};
+use overlay_protocol::record::{Chunk, Publish};
 use overlay_protocol::status::{Rejection, Status};
 use overlay_protocol::time::{Millis, Time};
 
@@ -42,8 +42,6 @@ const UNCONFIRMED: Rejection =
 struct Published {
     /// The message's number and id, which the publisher's next message follows.
     message: LastMessage,
-    /// The id in the answer. It differs from `message.id` only for a client of version 1.
-    answer: MessageId,
     /// No wait is needed: the daemon has no peers, or the message is a repetition of a confirmed one.
     is_confirmed: bool,
 }
@@ -115,9 +113,7 @@ impl Publishing {
     ) -> Result<(), Rejection> {
         // The lowest bit of a message's attributes says that the application has encrypted the payload end to end.
         let attributes = u8::from(frame.flags.has(Flags::APP_E2E));
-        let is_version1 = cx.sessions.get(id).is_some_and(|state| state.version1().is_some());
-        let decode = if is_version1 { version1::decode_publish } else { Publish::decode };
-        let Some(record) = decode(frame.payload.clone()) else {
+        let Some(record) = Publish::decode(frame.payload.clone()) else {
             // `refuse_malformed` counts the frame as a request, for the metrics.
             return uploads::refuse_malformed(cx, id, NO_RECORD, arrival);
         };
@@ -230,7 +226,7 @@ impl Publishing {
         mut request: Request,
         published: Result<Published, Rejection>,
     ) -> Result<(), Rejection> {
-        let waiting = if let Ok(Published { message, is_confirmed: false, .. }) = published {
+        let waiting = if let Ok(Published { message, is_confirmed: false }) = published {
             cx.sessions.take_slot(id, &mut request);
             self.unconfirmed.insert((message.id, id));
             Some(request)
@@ -238,9 +234,9 @@ impl Publishing {
             cx.sessions.end_request(id, request);
             None
         };
-        let Published { message, answer, .. } = published?;
+        let Published { message, .. } = published?;
         if let Some(StreamKind::Publish { publisher, .. }) = cx.sessions.stream_kind_mut(id, corr_id) {
-            publisher.handle_published(message, answer, waiting);
+            publisher.handle_published(message, waiting);
         }
         Ok(())
     }
@@ -287,9 +283,6 @@ fn publish(
 ) -> Result<Published, Rejection> {
     let envelope = envelope_for(cx, id, frame, announcement)?;
     let Envelope { number, size, .. } = envelope;
-    let state = cx.sessions.get(id).ok_or(uploads::NO_PUBLISH_STREAM)?;
-    // Version 1 of the records derives ids differently, and its clients expect such an id.
-    let answer = state.version1().map(|node| version1::message_id(&envelope, time.unix_ms, frame.tenant, node));
     let path = bottlenecks::check(cx, throttle, id, frame, &envelope, time.now)?;
     let (message, is_confirmed) = cx.gossip.publish(frame.tenant, envelope, payload, time, &mut cx.sessions)?;
     if let Some(path) = path {
@@ -297,5 +290,5 @@ fn publish(
     }
     cx.sessions.charge_size(id, size, time.now);
     cx.sessions.count_published(id, size, time.now);
-    Ok(Published { message: LastMessage { number, id: message }, answer: answer.unwrap_or(message), is_confirmed })
+    Ok(Published { message: LastMessage { number, id: message }, is_confirmed })
 }

@@ -26,8 +26,6 @@ enum Answer {
     /// No peer has confirmed the message yet.
     Unconfirmed {
         message: MessageId,
-        /// The id in the answer. It differs from `message` only for a client of version 1.
-        answer: MessageId,
         /// The request that published the message. It counts as in flight until the message is confirmed.
         request: Request,
     },
@@ -42,8 +40,8 @@ impl Answer {
 
     /// Accepts an unconfirmed message, and returns its request.
     fn accept(&mut self) -> Option<Request> {
-        let Self::Unconfirmed { answer, .. } = *self else { return None };
-        match std::mem::replace(self, Self::Accepted(answer)) {
+        let Self::Unconfirmed { message, .. } = *self else { return None };
+        match std::mem::replace(self, Self::Accepted(message)) {
             Self::Unconfirmed { request, .. } => Some(request),
             Self::Accepted(_) | Self::Rejected(_) => None,
         }
@@ -110,20 +108,14 @@ impl Publisher {
         }
     }
 
-    /// Queues the answer to a published message. `answer` is the id that the client gets. If there is a `waiting`
-    /// request, the answer is held until a peer confirms the message. The caller passes None if the gossip engine
-    /// already counts the message as confirmed.
-    pub(in crate::node) fn handle_published(
-        &mut self,
-        message: LastMessage,
-        answer: MessageId,
-        waiting: Option<Request>,
-    ) {
+    /// Queues the answer to a published message. If there is a `waiting` request, the answer is held until a peer
+    /// confirms the message. The caller passes None if the gossip engine already counts the message as confirmed.
+    pub(in crate::node) fn handle_published(&mut self, message: LastMessage, waiting: Option<Request>) {
         self.last = message;
         self.has_published = true;
         self.answers.push_back(match waiting {
-            Some(request) => Answer::Unconfirmed { message: message.id, answer, request },
-            None => Answer::Accepted(answer),
+            Some(request) => Answer::Unconfirmed { message: message.id, request },
+            None => Answer::Accepted(message.id),
         });
     }
 
@@ -145,8 +137,7 @@ impl Publisher {
 
     /// Accepts all messages that no peer has confirmed yet. Returns their requests.
     ///
-    /// This skips the wait for a confirmation, in two cases. When a stream closes, its requests must end, and the
-    /// answers are never sent. And a client of version 1 expects all answers before its stream gets a new token.
+    /// Call it only when the stream closes: its requests must end then, and the answers are never sent.
     pub(in crate::node) fn accept_unconfirmed(&mut self) -> Vec<Request> {
         let mut requests = Vec::new();
         for answer in &mut self.answers {

@@ -13,11 +13,12 @@ use overlay_protocol::frame::CHUNK_BYTES;
 use overlay_protocol::grant::{Principal, Validity};
 use overlay_protocol::identity::{Incarnation, SpiffeId, TenantId, Topic};
 use overlay_protocol::message::Digest;
-use overlay_protocol::record::{COMMITS_SINCE, Chunk, ENVELOPES_SINCE};
+use overlay_protocol::record::Chunk;
 use overlay_protocol::session::{Session, State};
 use overlay_protocol::status::Rejection;
 use overlay_protocol::time::Millis;
 use overlay_protocol::transport::Transport;
+use overlay_protocol::values::ClientVersion;
 
 use super::publisher::Publisher;
 use super::session_limits::SessionLimits;
@@ -48,8 +49,7 @@ pub(in crate::node) struct SessionState {
     pub(in crate::node) kind: SessionKind,
     /// The HELLO of a daemon that isn't a configured peer. It is kept because a later peers file may list that daemon.
     pub(in crate::node) unknown_daemon: Option<DaemonHello>,
-    /// The version of a client's records. None until HELLO or the first token reveals the version.
-    pub(in crate::node) records: Option<ClientRecords>,
+    pub(in crate::node) version: ClientVersion,
     /// Requests per second and in flight.
     pub(in crate::node) quota: Quota,
     pub(super) share: ShareIndex,
@@ -58,29 +58,6 @@ pub(in crate::node) struct SessionState {
     pub(in crate::node) rejection: Option<Rejection>,
     /// During the drain, the `corr_id`s of the subscriptions that end as soon as they have caught up.
     pub(in crate::node) draining_subscriptions: Vec<u64>,
-}
-
-/// The version of the records that a client publishes and receives.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::node) enum ClientRecords {
-    /// Version 1. Its events contain the identity of the mesh's OverlayNode, which is kept here to translate them.
-    Version1(SpiffeId),
-    /// Versions 2 to 4, before values were written with the record `Commit`. They differ from the current version only
-    /// in the answers about values.
-    BeforeCommits,
-    Current,
-}
-
-impl ClientRecords {
-    /// Classifies a client's version. `identity` is that of this daemon, which without its pod's name is the identity
-    /// of the OverlayNode.
-    pub(in crate::node) fn new(version: u16, identity: &SpiffeId) -> Self {
-        match version {
-            COMMITS_SINCE.. => Self::Current,
-            ENVELOPES_SINCE.. => Self::BeforeCommits,
-            _ => Self::Version1(identity.without_pod()),
-        }
-    }
 }
 
 /// The role of a session's other end.
@@ -263,7 +240,7 @@ impl SessionState {
             key_exchange: new.key_exchange,
             kind: if new.is_for_transfers { SessionKind::Transfers } else { SessionKind::Client },
             unknown_daemon: None,
-            records: None,
+            version: ClientVersion::Unnamed,
             quota: Quota::new(
                 Scope::session(&config.overlay),
                 config.overlay.per_peer_rps,
@@ -274,15 +251,6 @@ impl SessionState {
             limits: SessionLimits::new(now),
             rejection: None,
             draining_subscriptions: Vec::new(),
-        }
-    }
-
-    /// Some if the client speaks version 1 of the records, so that its records must be translated. The value is the
-    /// identity of the mesh's OverlayNode, which that version puts into events and message ids.
-    pub(in crate::node) fn version1(&self) -> Option<&SpiffeId> {
-        match &self.records {
-            Some(ClientRecords::Version1(node)) => Some(node),
-            Some(ClientRecords::BeforeCommits | ClientRecords::Current) | None => None,
         }
     }
 

@@ -96,7 +96,7 @@ fn a_rejected_token_is_reported_on_both_sides() {
     let peer = &report(&sim, 0)["peers"][0];
     assert!(peer["ready"] == false && peer["problem"].as_str().unwrap().contains("the token's key is not known"));
     sim.reject_starts = false;
-    (0..2).for_each(|node| sim.nodes[node].handle_token(Bytes::from("new")));
+    (0..2).for_each(|node| sim.nodes[node].handle_token(PeerToken("new".into())));
     sim.run(10);
     assert_eq!(ready_peers(&sim), [1, 1], "without the rest of the delay");
     assert_eq!([sim.take_log(0), sim.take_log(1)], [["node-1 is ready"], ["node-0 is ready"]]);

@@ -111,7 +111,7 @@ fn clients_that_use_up_the_quota_do_not_keep_a_peer_from_renewing() {
     }
     assert_eq!(sim.nodes[0].cx.sessions.requests_in_flight(), 4);
     sim.take_log(1);
-    sim.nodes[1].handle_token(Bytes::from("renewed"));
+    sim.nodes[1].handle_token(PeerToken("renewed".into()));
     sim.run(100);
     assert_eq!(sim.take_log(1), Vec::<String>::new());
 }
@@ -123,7 +123,7 @@ fn a_daemon_that_drains_lets_a_peer_renew() {
     sim.run(100);
     sim.take_log(1);
     sim.nodes[0].handle_drain();
-    sim.nodes[1].handle_token(Bytes::from("renewed"));
+    sim.nodes[1].handle_token(PeerToken("renewed".into()));
     sim.run(100);
     assert_eq!(sim.take_log(1), Vec::<String>::new());
 }

@@ -337,7 +337,7 @@ fn renewing_gossip_streams_loses_no_message() {
     for n in 0..100 {
         if n % 20 == 10 {
             for node in 0..2 {
-                sim.nodes[node].handle_token(Bytes::from(format!("token {n}")));
+                sim.nodes[node].handle_token(PeerToken(format!("token {n}").into()));
             }
         }
         publish(&mut sim, 0, publisher, 3, &message(format!("m{n}")));
@@ -364,7 +364,7 @@ fn gossip_continues_on_the_old_stream_after_a_rejected_renewal() {
     let publisher = sim.publisher(0);
     let reader = sim.subscriber(1);
     sim.reject_starts = true;
-    sim.nodes[0].handle_token(Bytes::from("another"));
+    sim.nodes[0].handle_token(PeerToken("another".into()));
     for n in 0..20 {
         publish(&mut sim, 0, publisher, 3, &message(format!("m{n}")));
         sim.run(1);

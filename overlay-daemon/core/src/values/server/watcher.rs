@@ -259,8 +259,7 @@ impl Watcher {
     /// A client may hold keys that the mesh has lost. A replace leaves no tombstones for those, so the client
     /// needs the cutoff itself to delete them.
     fn add_cutoffs(&mut self, table: &ValueTable, batch: &mut Batch) -> bool {
-        // A client of version 0.3 doesn't understand cutoffs.
-        if matches!(self.kind, WatcherKind::Watch { client: ClientVersion::BeforeCommits, .. }) {
+        if matches!(self.kind, WatcherKind::Watch { client: ClientVersion::Unnamed, .. }) {
             return true;
         }
         for (position, note) in table.notes().after(self.notes_position) {

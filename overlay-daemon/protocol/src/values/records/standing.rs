@@ -21,20 +21,19 @@ use crate::values::model::marks::{FillState, Unfilled};
 use crate::values::model::store::Store;
 use crate::values::model::wire::{decode_filter, encode_filter, pack, unpack};
 
-/// What a client understands of a daemon's updates.
+/// Whether a client has named the version of its records in HELLO. That decides what it is told about values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientVersion {
-    /// Version 0.3, from before writes had a commit record. It is sent neither the causes of unknown prefixes nor
-    /// cutoffs.
-    BeforeCommits,
+    /// It is sent neither the causes of unknown prefixes nor cutoffs.
+    Unnamed,
     /// It understands everything.
-    Current,
+    Named,
 }
 
 /// Whether a prefix with a source is complete.
 ///
-/// A key whose content is lost is sent in this form too, as a source that has not filled that one key. Clients of
-/// version 0.3 then take it for unknown without knowing about lost contents.
+/// A key whose content is lost is sent in this form too, as a source that has not filled that one key. Clients that
+/// name no version then take it for unknown without knowing about lost contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceState {
     /// The source's prefix, or the single key whose content is lost.
@@ -137,7 +136,7 @@ impl Standing {
         }
         for source in &self.sources {
             if keys.iter().any(|filter| overlap(filter, &source.keys)) {
-                let cause = if version == ClientVersion::Current { source.cause } else { None };
+                let cause = if version == ClientVersion::Named { source.cause } else { None };
                 sources.push(SourceState { cause, ..source.clone() });
             }
         }

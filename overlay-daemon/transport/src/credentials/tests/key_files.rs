@@ -111,7 +111,7 @@ fn debug_output_contains_no_secret() {
     let printed = format!("{:?}", keys.current());
     assert_eq!(printed.matches("spiffe://").count(), 1, "{printed}");
     assert!(printed.len() < 300 && !printed.contains(files[4].trim()), "{printed}");
-    assert_eq!(keys.current().peer_tokens().for_records(2), files[4].trim().as_bytes());
+    assert_eq!(keys.current().peer_token().0, files[4].trim().as_bytes());
 }
 
 /// N2: a TLS configuration that outlives its key set no longer contains the private key.
@@ -200,31 +200,4 @@ fn certificate_and_key_can_be_in_one_file() {
     let Reload::Rejected(errors) = keys.reload(NOW_MS) else { panic!("a key without its certificate") };
     assert!(errors.len() == 1 && errors[0].to_string().contains("holds no PEM certificate"), "{errors:?}");
     assert!(!errors[0].to_string().contains("PRIVATE"));
-}
-
-/// The files beside the token for peers are optional, and replace it for peers of their version.
-#[test]
-fn peers_of_each_version_get_a_token_that_they_read() {
-    let files = KeyVolume::files(&TestCa::new(), &TokenIssuer::new(), LeafOptions::default());
-    let volume = KeyVolume::new(&files);
-    let tokens = |keys: &Keys| [1, 2, 3].map(|records| keys.current().peer_tokens().for_records(records));
-    let keys = load(&volume).unwrap();
-    let file = keys.current().peer_tokens().current;
-    assert_eq!(tokens(&keys), [&file, &file, &file]);
-
-    std::fs::write(volume.path("peer.v1"), "o.l.d\n").unwrap();
-    assert!(matches!(keys.reload(NOW_MS), Reload::Replaced));
-    assert_eq!(tokens(&keys), [&b"o.l.d"[..], &file, &file]);
-    std::fs::write(volume.path("peer.v2"), "n.e.w\n").unwrap();
-    assert!(matches!(keys.reload(NOW_MS), Reload::Replaced));
-    assert_eq!(tokens(&keys), [&b"o.l.d"[..], &file, &file], "the named file wins for its own version");
-
-    let version1 = include_str!("../../../../../tests/fixtures/releases/0.1.0+6432908/trust/peer");
-    std::fs::write(volume.path("peer"), version1).unwrap();
-    assert!(matches!(keys.reload(NOW_MS), Reload::Replaced));
-    assert_eq!(tokens(&keys), [version1, "n.e.w", "n.e.w"]);
-
-    std::fs::write(volume.path("peer.v2"), "no token").unwrap();
-    let Reload::Rejected(errors) = keys.reload(NOW_MS) else { panic!("accepted") };
-    assert!(errors[0].to_string().contains("peer.v2: does not hold a token"), "{}", errors[0]);
 }

@@ -31,7 +31,7 @@ use overlay_protocol::grant::Principal;
 use overlay_protocol::identity::TenantId;
 use overlay_protocol::limits::WRITE_BYTES;
 use overlay_protocol::record::ENVELOPES_SINCE;
-use overlay_protocol::record::version1::{to_version1, to_version1_event};
+use overlay_protocol::record::version1::to_version1;
 use overlay_protocol::session::Stream;
 use overlay_protocol::status::{Reason, Status};
 use overlay_protocol::time::Millis;
@@ -231,19 +231,11 @@ impl SessionTable {
             let Some(entry) = self.entries.get_mut(&id) else { continue };
             entry.is_sendable = false;
             let max_bytes = if now < entry.slow_until { SLOW_BATCH_BYTES } else { BATCH_BYTES };
-            let mut batch = entry.outbox.take(if has_memory { max_bytes } else { LEAN_BATCH_BYTES }, now);
+            let batch = entry.outbox.take(if has_memory { max_bytes } else { LEAN_BATCH_BYTES }, now);
             if batch.is_empty() {
                 // The outbox's rate limit holds the frames back. Try again when the limit allows more.
                 self.deadlines.extend(entry.outbox.poll_timeout(now).map(|at| (at, id)));
                 continue;
-            }
-            if let Some(node) = entry.state.version1() {
-                // This client reads version 1 of the records, whose messages name the mesh's identity, `node`.
-                // Translate as late as possible: a queued payload shares its memory with the log, but a translation is
-                // a copy.
-                for frame in batch.iter_mut().filter(|frame| frame.flags.has(Flags::EVENT)) {
-                    frame.payload = to_version1_event(&frame.payload, node);
-                }
             }
             if let Some(peer) = entry.state.peer_mut() {
                 let gossip = batch.iter().filter(|frame| frame.app == AppProto::GOSSIP);

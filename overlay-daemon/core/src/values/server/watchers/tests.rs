@@ -87,7 +87,7 @@ fn set(table: &mut ValueTable, key: &str, now_ms: u64) {
 fn an_update_is_not_withheld_if_it_has_only_filled_the_session() {
     let table = ValueTable::new();
     let mut watchers = Watchers::default();
-    watchers.add_watch(stream(1), &["a".parse().unwrap()], ClientVersion::BeforeCommits, &table);
+    watchers.add_watch(stream(1), &["a".parse().unwrap()], ClientVersion::Unnamed, &table);
     for (is_full, room, is_withheld) in [(false, 1, false), (true, 0, true), (true, 1, false)] {
         watchers.flush(&table, standing(is_full), &mut Vec::new(), &mut Sessions::with_room(room));
         assert_eq!(watchers.may_withhold_update(stream(1)), is_withheld, "room for {room}");
@@ -99,7 +99,7 @@ fn a_change_costs_nothing_for_the_watches_of_other_keys() {
     let mut table = ValueTable::new();
     let mut watchers = Watchers::default();
     for (session, keys) in [(1, "conf"), (2, "conf"), (3, "reports/*"), (4, "*")] {
-        watchers.add_watch(stream(session), &[keys.parse().unwrap()], ClientVersion::Current, &table);
+        watchers.add_watch(stream(session), &[keys.parse().unwrap()], ClientVersion::Named, &table);
     }
     watchers.flush(&table, standing(false), &mut Vec::new(), &mut Sessions::with_room(100));
     watchers.remove(stream(4));
@@ -117,7 +117,7 @@ fn a_full_session_ends_only_the_watch_that_may_have_missed_a_deletion() {
     let mut table = ValueTable::new();
     let mut watchers = Watchers::default();
     for (session, key) in [(1, "changed"), (2, "other")] {
-        watchers.add_watch(stream(session), &[key.parse().unwrap()], ClientVersion::Current, &table);
+        watchers.add_watch(stream(session), &[key.parse().unwrap()], ClientVersion::Named, &table);
     }
     watchers.flush(&table, standing(false), &mut Vec::new(), &mut Sessions::with_room(100));
     set(&mut table, "changed", 1);
@@ -170,8 +170,8 @@ proptest! {
         for (now_ms, step) in (1..).zip(steps) {
             match step {
                 Step::Watch(keys) => {
-                    watchers.add_watch(stream(now_ms), &keys, ClientVersion::Current, &table);
-                    reference.add_watch(stream(now_ms), &keys, ClientVersion::Current, &table);
+                    watchers.add_watch(stream(now_ms), &keys, ClientVersion::Named, &table);
+                    reference.add_watch(stream(now_ms), &keys, ClientVersion::Named, &table);
                 }
                 Step::Remove(session) => {
                     watchers.remove(stream(session));

@@ -88,7 +88,7 @@ impl Mirror {
             LoadState::Loading => self.session.standing.as_ref(),
             LoadState::Loaded => self.standing.as_ref(),
         };
-        let standing_of_keys = standing?.for_client(&reader.keys, self.entries.lost(), ClientVersion::Current);
+        let standing_of_keys = standing?.for_client(&reader.keys, self.entries.lost(), ClientVersion::Named);
         Some(standing_of_keys.has_source())
     }
 
@@ -105,7 +105,7 @@ impl Mirror {
 
     /// An answer for these loaded keys that has their state, and no values yet.
     fn empty_answer(&self, keys: &[TopicFilter]) -> Option<Answer> {
-        let standing = self.standing.as_ref()?.for_client(keys, self.entries.lost(), ClientVersion::Current);
+        let standing = self.standing.as_ref()?.for_client(keys, self.entries.lost(), ClientVersion::Named);
         let state = State { doubt: self.doubt(), ..State::from(&standing) };
         Some(Answer { values: Vec::new(), state, has_source: standing.has_source() })
     }

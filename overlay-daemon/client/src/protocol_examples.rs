@@ -12,7 +12,7 @@ use overlay_protocol::identity::{Incarnation, MAX_SPIFFE_ID_BYTES, MAX_TOPIC_BYT
 use overlay_protocol::limits::MAX_LANE_BYTES;
 use overlay_protocol::limits::{ANNOUNCE_MS, CALM_ANNOUNCE_MS, CONFIRM_MS};
 use overlay_protocol::message::{Envelope, MAX_HEADERS_BYTES, MessageId, Origin, PublisherId, PublisherNonce};
-use overlay_protocol::record::{MAX_IHAVE_IDS, MAX_RANGES, Publish, Record, VERSION};
+use overlay_protocol::record::{MAX_RANGES, Publish, Record, VERSION};
 use overlay_protocol::session::{MAX_PING_BYTES, MAX_STREAMS};
 use overlay_protocol::status::{Rejection, Status};
 
@@ -96,7 +96,6 @@ fn limits_timers_and_codes_match_the_code() {
         ("open streams that one side of a session may have opened", MAX_STREAMS),
         ("origins in the counts of a subscription", MAX_LISTED),
         ("ranges in a Want", MAX_RANGES),
-        ("message ids in an IHave", MAX_IHAVE_IDS),
         ("bytes in each send queue of a session", MAX_LANE_BYTES),
         (
             "from accepting a connection to the answer to HELLO, including TLS (`handshake_timeout_ms`)",

@@ -85,7 +85,7 @@ pub enum MemberStatus {
     Left,
     /// It has crashed, is cut off, or has never started.
     Unreachable,
-    /// It is older than version 0.3, and has no row.
+    /// A status that this version does not know.
     #[default]
     #[serde(other)]
     Unknown,
@@ -113,7 +113,7 @@ pub enum LinkState {
     Silent,
     /// Both ends rely on it.
     Up,
-    /// The daemon is unreachable, or its peer is older than version 0.3.
+    /// The daemon is unreachable.
     #[default]
     #[serde(other)]
     Unknown,

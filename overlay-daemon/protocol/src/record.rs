@@ -10,8 +10,6 @@ mod overdue;
 mod lag;
 mod member;
 mod progress;
-mod log_page;
-pub mod version1;
 
 use std::sync::Arc;
 
@@ -24,7 +22,6 @@ use crate::identity::Topic;
 use crate::message::{Digest, Envelope, MAX_ENVELOPE, MAX_HEADERS_BYTES, MessageId, Origin, array, take};
 
 pub use lag::{Lag, LagReport, MAX_LAG_REPORTS};
-pub use log_page::{LogFrame, LogPage, Next};
 pub use member::{MemberInfo, PeerInfo};
 pub use overdue::{MAX_OVERDUE_SERIALS, Overdue, Series};
 pub use page::{Label, MAX_RANGES, Page, PageEntry, Range, Trace};
@@ -37,52 +34,32 @@ pub const VERSION: u16 = 8;
 pub const MIN_DAEMON_VERSION: u16 = 8;
 /// The lowest version that a client may name in HELLO. Later ones have changed only what daemons send each other.
 pub const MIN_CLIENT_VERSION: u16 = 5;
-/// The first version with [`Envelope`]s. Records of earlier ones are translated: see [`version1`].
-pub const ENVELOPES_SINCE: u16 = 2;
-/// The first version whose daemons let others read their log.
-pub const LOG_PAGES_SINCE: u16 = 3;
-/// The first version whose daemons have objects.
-pub const OBJECTS_SINCE: u16 = 3;
 /// The first version whose daemons count their messages, and know [`crate::control::Follow`].
 pub const COUNTS_SINCE: u16 = 4;
 /// The first version in which a write of values keeps its version, and a prefix can be replaced.
 pub const COMMITS_SINCE: u16 = 5;
 /// The first version whose daemons know which part of an object's lifetime is only for a value.
 pub const LEASES_SINCE: u16 = 5;
-/// The first version whose daemons know [`Overdue`].
-pub const OVERDUE_SINCE: u16 = 6;
-/// The first version whose daemons know [`Record::Receiving`], [`Record::Dropped`] and [`Record::Lag`].
-pub const BACKPRESSURE_SINCE: u16 = 7;
-/// The first version whose daemons know [`Record::Members`].
-pub const MEMBERS_SINCE: u16 = 7;
-/// The first version whose daemons know the zone in a [`Row`] and in a [`MemberInfo`].
-pub const ZONES_SINCE: u16 = 8;
-/// Messages that one IHAVE lists, at most.
-pub const MAX_IHAVE_IDS: usize = 1_024;
 /// Messages that one ACK lists, at most.
 pub const MAX_ACK_IDS: usize = 1_024;
 /// Bytes of the largest record of a message: its envelope and payload are as long as they may be.
 pub const MAX_MESSAGE_RECORD_BYTES: usize = 1 + MAX_ENVELOPE + CHUNK_BYTES;
-/// Bytes of the largest payload of an EVENT or gossip frame: a page of a log with such a record.
-pub const MAX_RECORD_BYTES: usize = log_page::HEAD_BYTES + log_page::FRAME_HEAD_BYTES + MAX_MESSAGE_RECORD_BYTES;
+/// Bytes of the largest payload of an EVENT or gossip frame. Such a record fits into it with the heads of a [`Page`]. It
+/// is part of the protocol, since peers fill their pages up to this size.
+pub const MAX_RECORD_BYTES: usize = 66_974;
 /// What precedes a chunk's bytes: its kind, the message's hash and the chunk's index.
 pub const CHUNK_PREFIX_BYTES: usize = 1 + 32 + 4;
 /// Bytes of the largest payload of a publisher's frame.
 pub const MAX_PUBLISH_BYTES: usize = 1 + 8 + 2 + MAX_HEADERS_BYTES + CHUNK_BYTES;
 
+// The kinds 4, 5 and 9 to 12 are reserved.
 const MESSAGE: u8 = 0;
 const BEGIN: u8 = 1;
 const CHUNK: u8 = 2;
 const GAP: u8 = 3;
-const IHAVE: u8 = 4;
-const GRAFT: u8 = 5;
 const PRUNE: u8 = 6;
 const GRAFT_ALL: u8 = 7;
 const ACK: u8 = 8;
-const HISTORY: u8 = 9;
-const READ_LOG: u8 = 10;
-const LOG_PAGE: u8 = 11;
-const ANNOUNCE_NEWEST: u8 = 12;
 const DIAL_TRANSFERS: u8 = 13;
 const NUMBERED: u8 = 14;
 const TABLE: u8 = 15;
@@ -96,8 +73,8 @@ const LAG: u8 = 22;
 const MEMBERS: u8 = 23;
 const DROPPED: u8 = 24;
 
-/// One record of an EVENT or gossip frame. IHAVE, GRAFT and PRUNE are Plumtree's (Leitão, Pereira
-/// and Rodrigues, SRDS 2007).
+/// One record of an EVENT or gossip frame. Pruning and grafting are Plumtree's (Leitão, Pereira and Rodrigues, SRDS
+/// 2007).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
     /// A message with its payload, at most 64 KiB.
@@ -125,37 +102,12 @@ pub enum Record {
         /// Of which topic; none if they were of several.
         topic: Option<Topic>,
     },
-    /// Messages that the sender has.
-    IHave {
-        /// The sender has no others.
-        complete: bool,
-        /// Which, and for each the milliseconds since it was published.
-        messages: Vec<(MessageId, u32)>,
-    },
-    /// Send this message, and from now on push those of the same origin.
-    Graft {
-        /// Which.
-        id: MessageId,
-        /// Bit n asks for chunk n alone; 0 asks for everything.
-        chunks: u32,
-    },
     /// Don't push the messages of this origin, only announce them.
     Prune(Incarnation),
     /// Push the messages of every origin.
     GraftAll,
     /// Messages that the sender has, in answer to the daemon that accepted them.
     Ack(Vec<MessageId>),
-    /// The sender's log has everything that was published in the last so many milliseconds.
-    History(u32),
-    /// Send what your log has before this position, newest first.
-    ReadLog {
-        /// [`Next::Before`] of the last answer, or `u64::MAX` for the newest messages.
-        before: u64,
-    },
-    /// A part of the answer to that.
-    LogPage(LogPage),
-    /// Announce your newest messages now, ahead of the older ones.
-    AnnounceNewest,
     /// Dial a session for objects.
     DialTransfers,
     /// A Message or Begin, not yet decoded, with its number. As an event, it raises the count of its origin.
@@ -225,16 +177,6 @@ impl Record {
                 return decode_all(from, LagReport::decode).filter(|all| all.len() <= MAX_LAG_REPORTS).map(Self::Lag);
             }
             MEMBERS => return decode_all(from, MemberInfo::decode).map(Self::Members),
-            IHAVE => {
-                let complete = decode_flag(&mut from)?;
-                let count = from.len() / 36;
-                if !from.len().is_multiple_of(36) || count > MAX_IHAVE_IDS {
-                    return None;
-                }
-                let entry = |_| Some((MessageId(array(&mut from)?), from.try_get_u32().ok()?));
-                Self::IHave { complete, messages: (0..count).map_while(entry).collect() }
-            }
-            GRAFT => Self::Graft { id: MessageId(array(&mut from)?), chunks: from.try_get_u32().ok()? },
             PRUNE => Self::Prune(Incarnation(from.try_get_u64().ok()?)),
             GRAFT_ALL => Self::GraftAll,
             ACK => {
@@ -244,11 +186,7 @@ impl Record {
                 }
                 Self::Ack((0..count).map_while(|_| array(&mut from).map(MessageId)).collect())
             }
-            HISTORY => Self::History(from.try_get_u32().ok()?),
-            ANNOUNCE_NEWEST => Self::AnnounceNewest,
             DIAL_TRANSFERS => Self::DialTransfers,
-            READ_LOG => Self::ReadLog { before: from.try_get_u64().ok()? },
-            LOG_PAGE => return LogPage::decode(from).map(Self::LogPage),
             _ => return None,
         };
         from.is_empty().then_some(record)
@@ -318,35 +256,12 @@ impl Record {
                     info.encode(&mut out);
                 }
             }
-            Self::IHave { complete, messages } => {
-                out.reserve(2 + 36 * messages.len());
-                out.put_slice(&[IHAVE, u8::from(*complete)]);
-                for (id, age_ms) in messages.iter().take(MAX_IHAVE_IDS) {
-                    out.put_slice(&id.0);
-                    out.put_u32(*age_ms);
-                }
-            }
-            Self::Graft { id, chunks } => {
-                out.put_u8(GRAFT);
-                out.put_slice(&id.0);
-                out.put_u32(*chunks);
-            }
             Self::Prune(origin) => {
                 out.put_u8(PRUNE);
                 out.put_u64(origin.0);
             }
             Self::GraftAll => out.put_u8(GRAFT_ALL),
-            Self::History(ms) => {
-                out.put_u8(HISTORY);
-                out.put_u32(*ms);
-            }
-            Self::AnnounceNewest => out.put_u8(ANNOUNCE_NEWEST),
             Self::DialTransfers => out.put_u8(DIAL_TRANSFERS),
-            Self::ReadLog { before } => {
-                out.put_u8(READ_LOG);
-                out.put_u64(*before);
-            }
-            Self::LogPage(page) => page.encode(&mut out),
             Self::Ack(ids) => {
                 out.reserve(1 + 32 * ids.len());
                 out.put_u8(ACK);

@@ -8,7 +8,6 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut, Bytes, BytesMut};
 use overlay_client::{ApplicationName, Headers, ReceivedMessage};
 use overlay_protocol::identity::{Incarnation, SpiffeId, TenantId, Topic};
-use overlay_protocol::record::version1;
 use overlay_protocol::subscriber::Doubt;
 use overlay_service::terminal::escape;
 use overlay_sidecar::format::content_type::Form;
@@ -126,7 +125,7 @@ struct Message<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     application: Option<ApplicationName>,
     number: u64,
-    /// With `incarnation` and `sequence`, what named a message in version 1 of the records.
+    /// The identity of the mesh. `incarnation` is the first half of `publisher`, and `sequence` is `number`.
     #[serde(skip_serializing_if = "Option::is_none")]
     origin: Option<&'a SpiffeId>,
     incarnation: Incarnation,
@@ -162,8 +161,8 @@ impl<'a> Message<'a> {
             publisher: envelope.publisher.to_string(),
             number: envelope.number,
             origin: node,
-            incarnation: version1::incarnation(envelope),
-            sequence: version1::number(envelope),
+            incarnation: Incarnation((u128::from_be_bytes(envelope.publisher.0) >> 64) as u64),
+            sequence: envelope.number,
             time: rfc3339(origin.time_ms),
             size: envelope.size,
             b3: format!("b3:{}", blake3::Hash::from_bytes(envelope.hash).to_hex()),

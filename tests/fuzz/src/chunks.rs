@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use overlay_core::failure_domain::Proximity;
-use overlay_core::gossip::{Engine, LinkId, LinkOutboxes, PeerVersion, Remote};
+use overlay_core::gossip::{Engine, LinkId, LinkOutboxes, Remote};
 use overlay_core::outbox::{Source, TrafficClass};
 use overlay_protocol::config::{Gossip, Profile};
 use overlay_protocol::counts::Serial;
@@ -135,13 +135,9 @@ impl Daemon {
         let remote = Remote {
             daemon: origin,
             name,
-            version: PeerVersion::Counting,
             proximity: Proximity::Apart,
             silence_timeout_ms: u64::MAX,
             fresh_ms: u64::MAX,
-            knows_overdue: false,
-            knows_backpressure: false,
-            knows_zones: false,
         };
         let peer = self.links.len();
         self.links.extend(self.engine.handle_link_up(remote, self.now));

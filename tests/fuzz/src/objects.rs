@@ -62,8 +62,8 @@ static HONEST: LazyLock<Option<(Description, Vec<ObjectRecord>)>> = LazyLock::ne
             ObjectRecord::Piece { name, index, proof: tree.proof(index), bytes },
         ]);
     }
-    use ObjectRecord::{Busy, Done, Gone, Kept, NoRoom, Refuse, Relay, Release};
-    records.extend([Done, Relay, Gone, Kept, Refuse, Release, Busy, NoRoom].map(|record| record(name)));
+    use ObjectRecord::{Busy, Done, Gone, Kept, Refuse, Relay, Release};
+    records.extend([Done, Relay, Gone, Kept, Refuse, Release, Busy].map(|record| record(name)));
     let census = |daemon| CensusId { daemon: Incarnation(daemon), number: 1 };
     let subjects =
         [Subject::Copy, Subject::Keeper, Subject::Extension(200_000), Subject::Claim(2), Subject::Superseded];
@@ -110,7 +110,6 @@ pub fn objects(data: &[u8]) {
                     link => Purpose::PeerStream {
                         daemon: Incarnation(link),
                         proximity: if link % 2 == 0 { Proximity::SameNode } else { Proximity::Apart },
-                        knows_leases: link > 0,
                     },
                 };
                 vec![Event::Closed(id), Event::Opened(id, TenantId(0), purpose)]

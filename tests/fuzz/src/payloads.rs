@@ -6,7 +6,7 @@ use bytes::Bytes;
 use overlay_protocol::control::{Hello, HelloReply, MAX_CONTROL_BYTES, Operation, json, parse};
 use overlay_protocol::frame::{CHUNK_BYTES, MAX_MESSAGE_BYTES};
 use overlay_protocol::identity::{SpiffeId, TenantId, Topic};
-use overlay_protocol::record::{MAX_ACK_IDS, MAX_IHAVE_IDS, MAX_OVERDUE_SERIALS, MAX_RECORD_BYTES, Publish, Record};
+use overlay_protocol::record::{MAX_ACK_IDS, MAX_OVERDUE_SERIALS, MAX_RECORD_BYTES, Publish, Record};
 use overlay_protocol::status::ErrorBody;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -58,17 +58,11 @@ fn record(payload: &[u8]) {
             );
         }
         Record::Chunk(chunk) => assert!((1..=CHUNK_BYTES).contains(&chunk.bytes.len())),
-        Record::IHave { messages, .. } => assert!(messages.len() <= MAX_IHAVE_IDS),
         Record::Ack(ids) => assert!((1..=MAX_ACK_IDS).contains(&ids.len())),
-        Record::Gap { .. } | Record::Graft { .. } | Record::Prune(_) | Record::GraftAll | Record::History(_) => {}
-        Record::ReadLog { .. }
-        | Record::AnnounceNewest
-        | Record::DialTransfers
-        | Record::Receiving
-        | Record::Dropped(_) => {}
+        Record::Gap { .. } | Record::Prune(_) | Record::GraftAll => {}
+        Record::DialTransfers | Record::Receiving | Record::Dropped(_) => {}
         Record::Lag(reports) => assert!(reports.len() <= overlay_protocol::record::MAX_LAG_REPORTS),
         Record::Members(infos) => assert!(infos.iter().all(|info| info.name.len() < 64 && info.peers.len() <= 64)),
-        Record::LogPage(page) => assert!(page.frames.iter().all(|frame| !frame.record.is_empty())),
         Record::Numbered(label, _) => assert!(label.serial.number > 0),
         Record::Overdue(overdue) => assert!(overdue.serials.len() <= MAX_OVERDUE_SERIALS),
         Record::Sync(number) => assert!(number > 0),

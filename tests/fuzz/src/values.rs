@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use overlay_core::failure_domain::Proximity;
-use overlay_core::gossip::{self, LinkId, LinkOutboxes, PeerVersion, Remote};
+use overlay_core::gossip::{self, LinkId, LinkOutboxes, Remote};
 use overlay_core::outbox::{Source, TrafficClass};
 use overlay_core::transfer::StreamId;
 use overlay_core::values::{Engine, Outboxes, RECORD_KIND};
@@ -74,13 +74,9 @@ pub fn values(data: &[u8]) {
     let remote = Remote {
         daemon: Incarnation(2),
         name: "b".into(),
-        version: PeerVersion::Counting,
         proximity: Proximity::Apart,
         silence_timeout_ms: u64::MAX,
         fresh_ms: u64::MAX,
-        knows_overdue: false,
-        knows_backpressure: false,
-        knows_zones: false,
     };
     let Some(link) = gossip.handle_link_up(remote, Millis(0)) else { return };
     let mut time = Time { now: Millis(0), unix_ms: 1 << 16 };

@@ -9,21 +9,19 @@ use overlay_protocol::control::Follow;
 use overlay_protocol::counts::Serial;
 use overlay_protocol::identity::{Incarnation, TenantId};
 use overlay_protocol::message::{Envelope, MessageId};
-use overlay_protocol::record::version1::Received;
 use overlay_protocol::record::{Name, Progress, Record};
 use overlay_protocol::status::{Reason, Rejection};
 use overlay_protocol::time::{Millis, TICK_MS, Time};
 
 use super::bottleneck;
-use super::compat::{self, Compat, OlderRecord, version1};
 use super::congestion::Congestion;
 use super::delivery::deliver;
-use super::delivery::receive::{self, Pipeline, Provenance};
+use super::delivery::receive::{Pipeline, Provenance};
 use super::ledger::{DaemonDoubt, Ledger};
 use super::lifecycle::handover::{self, Handover};
 use super::lifecycle::liveness;
 use super::lifecycle::review;
-use super::links::{Exchange, Link, LinkId, PeerVersion, Remote, Route};
+use super::links::{Exchange, Link, LinkId, Remote, Route};
 use super::overview::Overview;
 use super::publish;
 use super::push::queued;
@@ -61,7 +59,6 @@ pub struct Engine {
     fetcher: Fetcher,
     responder: Responder,
     congestion: Congestion,
-    compat: Compat,
     /// Set once the daemon has begun to stop.
     handover: Option<Handover>,
     next_tick: Millis,
@@ -89,7 +86,6 @@ impl Engine {
             fetcher: Fetcher::new(tenants),
             responder: Responder::default(),
             congestion: Congestion::default(),
-            compat: Compat::default(),
             handover: None,
             next_tick: now.next_tick(),
         }
@@ -160,11 +156,7 @@ impl Engine {
     /// A link is up. None if there are [`MAX_LINKS`](super::MAX_LINKS) already.
     pub fn handle_link_up(&mut self, remote: Remote, now: Millis) -> Option<LinkId> {
         let id = self.cx.links.free_id()?;
-        let older = match remote.version {
-            PeerVersion::Counting => None,
-            _ => Some(self.compat.new_link(&mut self.cx, &remote, now)),
-        };
-        liveness::add_link(&mut self.cx, id, remote, older, now);
+        liveness::add_link(&mut self.cx, id, remote, now);
         Some(id)
     }
 
@@ -244,16 +236,16 @@ impl Engine {
             return Err(Reason::Auth);
         }
         self.handle_activity(link, now);
-        let Self { cx, pipeline, fetcher, responder, congestion, compat, .. } = self;
+        let Self { cx, pipeline, fetcher, responder, congestion, .. } = self;
         congestion.count_intake(frame.len(), now);
-        let pushed = Provenance { link, tenant, label: None, route: Route::Pushed, published_at: now };
         match record {
-            // The records of all versions.
-            Record::Message { .. } | Record::Begin { .. } => {
-                pipeline.handle_first_frame(cx, pushed, record, frame, now, out)?;
+            Record::Numbered(label, inner) => {
+                let record = Record::decode(inner).ok_or(Reason::Protocol)?;
+                let provenance = Provenance { link, tenant, label, route: Route::Pushed, published_at: now };
+                pipeline.handle_first_frame(cx, provenance, record, frame, now, out)?;
             }
             Record::Chunk(chunk) => {
-                let has_completed = pipeline.handle_chunk(cx, pushed, &chunk, &frame, now, out)?;
+                let has_completed = pipeline.handle_chunk(cx, link, tenant, &chunk, &frame, now, out)?;
                 if has_completed {
                     fetcher.handle_large_message(tenant, now);
                 }
@@ -267,24 +259,6 @@ impl Engine {
             Record::GraftAll => {
                 pipeline.pusher.trees_mut().reset_link(link);
                 cx.announcements.handle_changed_links(now);
-            }
-
-            // The records of older peers.
-            _ if cx.links.version(link) != Some(PeerVersion::Counting) => {
-                compat.handle_record(cx, pipeline, OlderRecord { link, tenant, record }, now, out)?;
-            }
-
-            // The records of peers that count.
-            Record::Numbered(label, inner) => {
-                let record = Record::decode(inner).ok_or(Reason::Protocol)?;
-                pipeline.handle_first_frame(
-                    cx,
-                    Provenance { label: Some(label), ..pushed },
-                    record,
-                    frame,
-                    now,
-                    out,
-                )?;
             }
             Record::Sync(number) => announce::handle_sync(cx, link, tenant, number, now),
             Record::Table(table) => {
@@ -313,27 +287,7 @@ impl Engine {
             _ => return Err(Reason::Protocol),
         }
         congestion.handle_logged(cx, now);
-        version1::push_log(cx, &mut pipeline.confirmations, now, out);
         Ok(())
-    }
-
-    /// A record has come from a link of version 1.
-    ///
-    /// # Errors
-    /// As for [`Self::handle_record`].
-    pub fn handle_version1_record(
-        &mut self,
-        link: LinkId,
-        tenant: TenantId,
-        received: &Received,
-        time: Time,
-        out: &mut impl LinkOutboxes,
-    ) -> Result<(), Reason> {
-        self.handle_activity(link, time.now);
-        let order = self.pipeline.sequencer.version1_mut();
-        let translated = version1::screen_record(&mut self.cx, order, link, tenant, received, time);
-        let Some(record) = translated else { return Ok(()) };
-        self.handle_record(link, tenant, record.clone(), record.encode(), time.now, out)
     }
 
     /// Queues the acknowledgements of everything that was received since the last call.
@@ -351,7 +305,6 @@ impl Engine {
     pub fn poll_timeout(&self) -> Option<Millis> {
         let deadlines = [
             Some(self.next_tick),
-            self.cx.next_compat_check.get(),
             self.fetcher.poll_timeout(),
             self.pipeline.sequencer.poll_timeout(),
             self.cx.next_review.get(),
@@ -375,15 +328,13 @@ impl Engine {
             queued::withdraw_all_old(&mut self.cx, now, out);
             self.purge(now);
         }
-        self.pipeline.sequencer.release_version1(&mut self.cx, now);
-        self.compat.handle_timeout(&mut self.cx, &mut self.pipeline, now, out);
         self.fetcher.handle_timeout(&mut self.cx, self.pipeline.pusher.trees(), now, out);
         self.pipeline.sequencer.handle_timeout(&mut self.cx, now);
         if self.cx.next_review.take_due(now) {
             self.review(now, out);
         }
         if self.cx.announcements.take_due(now) {
-            self.announce(now, out);
+            announce::announce_changes(&mut self.cx, now, out);
         }
         self.responder.handle_timeout(&mut self.cx, now, out);
         self.congestion.handle_timeout(&mut self.cx, &self.pipeline.confirmations, now, out);
@@ -394,7 +345,9 @@ impl Engine {
     fn purge(&mut self, now: Millis) {
         self.cx.log.purge(now);
         deliver::evict(&mut self.cx, now);
-        receive::drop_stalled_assemblies(&mut self.cx, now);
+        for link in self.cx.links.values_mut() {
+            link.assemblies.drop_stalled(now);
+        }
         announce::drop_useless_claims(&mut self.cx);
         self.bookkeeping_bytes = bookkeeping_bytes(&self.cx) + self.congestion.memory();
     }
@@ -404,11 +357,6 @@ impl Engine {
         for tenant in self.cx.tenants() {
             review::review_tenant(&mut self.cx, &mut self.fetcher, &mut self.pipeline.sequencer, tenant, now, out);
         }
-    }
-
-    fn announce(&mut self, now: Millis, out: &mut impl LinkOutboxes) {
-        announce::announce_changes(&mut self.cx, now, out);
-        compat::announce(&mut self.cx, &mut self.pipeline, now, out);
     }
 }
 
@@ -535,7 +483,7 @@ impl Engine {
         let is_complete = handover.is_complete(&self.cx, &self.pipeline);
         if is_complete {
             handover::write_last_row(&mut self.cx, &mut self.pipeline, out);
-            self.announce(now, out);
+            announce::announce_changes(&mut self.cx, now, out);
         }
         is_complete
     }
@@ -582,7 +530,7 @@ impl Engine {
     #[must_use]
     pub fn memory(&self) -> u64 {
         let arriving: u64 = self.cx.links.values().map(|link| link.assemblies.bytes()).sum();
-        let waiting = self.pipeline.sequencer.memory() + self.compat.memory();
+        let waiting = self.pipeline.sequencer.memory();
         arriving + waiting + self.cx.log.memory() + self.bookkeeping_bytes
     }
 

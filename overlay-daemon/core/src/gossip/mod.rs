@@ -18,7 +18,6 @@
 //! | table | the counts, rows and retirements that a daemon knows, and announces to its peers |
 //! | position | of a subscription, its counts. In the log, the index of an entry |
 //! | gap | the notice that a subscription gets in place of messages |
-//! | older peer | a daemon of a version without counts. Any other is a peer *that counts* |
 //!
 //! Begin with `engine`, which only delegates. Each module imports only from those that stand before it in this table.
 //!
@@ -30,15 +29,14 @@
 //! | `push` | To whom is a message pushed, and when does it have a second holder? |
 //! | `delivery` | What happens to a message that arrives, and when does it enter the log? |
 //! | `repair` | What does a daemon lack, how does it get that, and by when? |
-//! | `compat` | How does it work with daemons of older versions? |
 //! | `congestion`, `bottleneck` | Can the mesh carry more? |
 //! | `publish` | What happens to the message of a local publisher? |
 //! | `lifecycle` | What follows when links fail, and when this daemon stops? |
 //! | `subscription` | What does a subscription get from the log? |
 //! | `situation`, `overview` | What do the values and the command `members` need to know of all this? |
 //!
-//! No decision depends on a wall clock, except for one in `compat`. The engine never looks into a payload (P-6), opens
-//! no connection and chooses no peers (I-1).
+//! No decision depends on a wall clock. The engine never looks into a payload (P-6), opens no connection and
+//! chooses no peers (I-1).
 
 mod message;
 mod summary;
@@ -48,7 +46,6 @@ mod state;
 mod push;
 mod delivery;
 mod repair;
-mod compat;
 mod congestion;
 mod bottleneck;
 mod publish;
@@ -66,7 +63,7 @@ pub use engine::Engine;
 pub use ledger::{DaemonDoubt, Loss};
 pub(crate) use ledger::{LagTracker, MAX_LAG_MS, MAX_ORIGINS, REMOVED, UNMET};
 pub(crate) use links::LinkSet;
-pub use links::{LinkId, MAX_LINKS, PeerVersion, Remote};
+pub use links::{LinkId, MAX_LINKS, Remote};
 pub use message::Message;
 pub(crate) use overview::Overview;
 #[cfg(test)]

@@ -11,7 +11,6 @@ use overlay_protocol::record::{Record, split_chunks};
 use overlay_protocol::status::{Rejection, Status};
 use overlay_protocol::time::{Millis, Time};
 
-use super::compat::version1;
 use super::delivery::receive::Pipeline;
 use super::links::{Arrival, Route};
 use super::push::confirmations::{Confirmations, Outcome};
@@ -74,7 +73,6 @@ pub(super) fn publish(
     if needs_confirmation {
         pipeline.confirmations.begin_wait(cx, id, now);
     }
-    version1::push_log(cx, &mut pipeline.confirmations, now, out);
     Ok(Outcome { id, is_confirmed: !needs_confirmation })
 }
 
@@ -133,10 +131,7 @@ fn repeat(
     };
     confirmations.begin_wait(cx, id, now);
     for link in cx.links.ids().iter() {
-        let is_pushed = push(cx, link, &message, out);
-        if is_pushed {
-            version1::confirm_by_push(cx, confirmations, link, id, now);
-        }
+        push(cx, link, &message, out);
     }
     Ok(Outcome { id, is_confirmed: false })
 }
@@ -145,7 +140,7 @@ fn repeat(
 ///
 /// That matters if the message has come from a nearby peer. The other peers confirm it only to that origin.
 fn is_held_apart(cx: &Context, entry: &Entry) -> bool {
-    let mut apart = cx.links.counting(entry.tenant).filter(|peer| cx.is_apart(peer.link));
+    let mut apart = cx.links.of_tenant(entry.tenant).filter(|peer| cx.is_apart(peer.link));
     apart.any(|peer| {
         let mut of_other_origins = entry.serials().filter(|serial| serial.origin != cx.daemon);
         of_other_origins.any(|serial| peer.exchange.has(serial))

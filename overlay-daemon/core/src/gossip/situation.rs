@@ -21,8 +21,6 @@ pub(crate) struct Situation {
     pub(crate) has_peers: bool,
     /// Whether each configured peer has a working link, or does not carry the tenant.
     pub(crate) has_all_peers: bool,
-    /// Whether some daemon of the mesh is of an older version.
-    pub(crate) has_older: bool,
     /// If the mesh ran before this daemon, until when news from the earlier daemons may still be on their way.
     pub(crate) joins_until: Option<Millis>,
     /// How many daemons it knows of.
@@ -58,7 +56,6 @@ impl Situation {
             cause: ledger.doubt().map(|doubt| doubt.cause),
             has_peers: !cx.peers.is_empty(),
             has_all_peers: cx.peers.names().iter().all(is_present),
-            has_older: ledger.membership().has_older(),
             joins_until: ledger.joins_until(cx.started_at),
             daemons: ledger.membership().daemons(),
             losses: ledger.joint_losses(),

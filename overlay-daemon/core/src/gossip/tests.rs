@@ -18,7 +18,6 @@ mod full_links;
 mod reviews;
 mod hostile;
 mod hostile_members;
-mod older;
 mod order;
 mod positions;
 mod restarts;
@@ -27,7 +26,6 @@ mod scale;
 mod slow_links;
 mod stopping;
 mod subscriptions;
-mod version1;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -91,10 +89,7 @@ fn a_calm_mesh_delivers_fast_and_once() {
 fn whatever_fails_nothing_accepted_is_lost_repeated_or_reordered() {
     for_each_seed(0..10, |seed| {
         let members = 3 + usize::try_from(seed % 14).unwrap();
-        let versions = [PeerVersion::Counting, PeerVersion::Two, PeerVersion::Three];
-        let version = versions[seed as usize % versions.len()];
-        let every_third = (0..members).step_by(3).map(|member| (member, version));
-        let mut mesh = Mesh::with_older(members, seed, every_third.collect());
+        let mut mesh = Mesh::new(u32::try_from(members).unwrap(), seed);
         mesh.settle();
         let mut publishers = publishers(3, members);
         let mut down: Option<(usize, Millis)> = None;

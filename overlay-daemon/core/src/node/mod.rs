@@ -479,12 +479,6 @@ impl Node {
         self.cx.hello.zone = Some(label);
     }
 
-    /// Lets this daemon claim an earlier version of the records.
-    #[cfg(test)]
-    pub(crate) fn set_records(&mut self, version: u16) {
-        self.cx.hello.records = version;
-    }
-
     /// Lowers the number of origins that a position lists, and that of the flows which are remembered.
     #[cfg(test)]
     pub(crate) fn limit_tables(&mut self, origins: usize, flows: Option<usize>) {

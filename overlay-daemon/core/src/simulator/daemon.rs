@@ -10,7 +10,7 @@ use overlay_protocol::config::{
 use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_protocol::identity::Incarnation;
 use overlay_protocol::message::MessageId;
-use overlay_protocol::record::{Item, Record, ZONES_SINCE};
+use overlay_protocol::record::Record;
 use overlay_protocol::transport::Transport;
 
 use super::clock::Clock;
@@ -103,7 +103,6 @@ pub(super) struct Daemon {
     next_heartbeat_at: u64,
     /// What its readiness probe says, if it tracks its readiness.
     pub(super) is_ready: bool,
-    knows_zones: bool,
     host: Host,
     drain: Drain,
     peer_table: PeerTable,
@@ -151,7 +150,6 @@ impl Daemon {
             readiness: None,
             next_heartbeat_at: 0,
             is_ready: true,
-            knows_zones: true,
             host,
             drain,
             peer_table,
@@ -168,13 +166,6 @@ impl Daemon {
     /// Whether its peers file has the rule for zones.
     pub(super) fn excludes_own_zone(&self) -> bool {
         self.peer_table.exclude_own_zone
-    }
-
-    /// Lets it act as a daemon of the last release without zones.
-    pub(super) fn predate_zones(&mut self) {
-        assert!(!self.excludes_own_zone(), "such a daemon rejects its peers file");
-        self.knows_zones = false;
-        self.node.set_records(ZONES_SINCE - 1);
     }
 
     /// Whether it dials a daemon, or still has a session with it.
@@ -358,7 +349,6 @@ impl Daemon {
     ) {
         let sender = self.remote_hosts[&socket];
         if frame.app == AppProto::GOSSIP && frame.flags == Flags::REQ {
-            assert!(self.knows_zones || !has_zone(&frame.payload), "daemon {} gets an unknown record", self.host);
             self.heard.add(heard_by_sender);
             self.last_gossip_from = Some(sender);
             if let Some(wire) = &mut truth.wire {
@@ -456,16 +446,6 @@ impl Daemon {
         } else {
             self.refusals.handle_frame_to_client(frame);
         }
-    }
-}
-
-fn has_zone(payload: &Bytes) -> bool {
-    match Record::decode(payload.clone()) {
-        Some(Record::Table(table)) => {
-            table.items.iter().any(|item| matches!(item, Item::Row(row) if row.excluded_zone.is_some()))
-        }
-        Some(Record::Members(infos)) => infos.iter().any(|info| info.zone.is_some()),
-        _ => false,
     }
 }
 

@@ -44,9 +44,7 @@ impl World {
         if let Some(node) = self.nodes.get(host) {
             daemon.node.set_node(format!("node-{node}"));
         }
-        if self.predating_zones.contains(&host) {
-            daemon.predate_zones();
-        } else if let Some(zone) = self.zones.get(host) {
+        if let Some(zone) = self.zones.get(host) {
             daemon.node.set_zone(format!("zone-{zone}"));
         }
         if let Some(error_ms) = self.clock_errors.get(host) {

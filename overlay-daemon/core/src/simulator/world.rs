@@ -75,8 +75,6 @@ pub(super) struct World {
     pub(super) zones: Vec<usize>,
     /// Whether the peers files that daemons read from now on have the rule for zones.
     pub(super) excludes_own_zone: bool,
-    /// The daemons that start as the last release without zones.
-    pub(super) predating_zones: BTreeSet<Host>,
     /// The tenant of the clients that are added from now on.
     pub(super) tenant: TenantId,
 
@@ -109,7 +107,6 @@ impl World {
             nodes: Vec::new(),
             zones: Vec::new(),
             excludes_own_zone: false,
-            predating_zones: BTreeSet::new(),
             tenant: TenantId(0),
             never_returns: None,
             is_cut: false,

@@ -16,7 +16,7 @@ use super::context::Context;
 use super::events::StreamId;
 use super::key::ObjectKey;
 
-/// A census ends as incomplete after this time. Daemons of version 0.2 never answer one.
+/// A census ends as incomplete after this time. A peer that has died never answers.
 const TIMEOUT_MS: u64 = 5_000;
 /// While this many censuses are open, further ones of other daemons are answered as incomplete.
 const MAX_OPEN: usize = 1_024;

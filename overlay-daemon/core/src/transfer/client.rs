@@ -50,9 +50,8 @@ const NO_KEEPER_FOR_VALUE: Rejection = Rejection {
               that no value uses",
     ..NO_KEEPER
 };
-const NOT_EXTENDED: Rejection = unavailable(
-    "the new lifetime is not confirmed: a keeper is missing, older than version 0.3, or its volume is full",
-);
+const NOT_EXTENDED: Rejection =
+    unavailable("the new lifetime is not confirmed: a keeper is missing, or its volume is full");
 const DROPPED: Rejection = unavailable("the object has expired or was removed meanwhile, or its transfer has failed");
 const ILLEGAL: Rejection = Rejection::new(Status::BadRequest, "this record is not legal on this stream now");
 const IDLE: Rejection = unavailable("the client was idle for a minute");

@@ -175,15 +175,9 @@ impl Engine {
     fn handle_event(&mut self, event: Event) {
         let state = &mut self.state;
         match event {
-            Event::Opened(id, tenant, Purpose::PeerStream { daemon, proximity, knows_leases }) => {
-                let stream = PeerStream {
-                    tenant,
-                    daemon,
-                    proximity,
-                    knows_leases,
-                    drain: DrainReports::default(),
-                    piece_at: Millis(0),
-                };
+            Event::Opened(id, tenant, Purpose::PeerStream { daemon, proximity }) => {
+                let stream =
+                    PeerStream { tenant, daemon, proximity, drain: DrainReports::default(), piece_at: Millis(0) };
                 self.handle_peer_stream_opened(id, stream);
             }
             Event::Opened(id, tenant, purpose) => self.clients.open(state, id, tenant, purpose),
@@ -306,8 +300,6 @@ impl Engine {
             ObjectRecord::OnlyCopies(count) => cx.peer_streams.set_peer_only_copies(stream, count),
             ObjectRecord::Remove(name, at_ms) => state.remove_everywhere(key(name), at_ms, Some(stream)),
 
-            // Only daemons of version 0.2 send NoRoom. The fetch then stalls, and turns to another peer.
-            ObjectRecord::NoRoom(_) => {}
             // These belong on the streams of clients.
             ObjectRecord::Credit(_) | ObjectRecord::Data(_) | ObjectRecord::Capacity(_) | ObjectRecord::Holding(_) => {}
         }

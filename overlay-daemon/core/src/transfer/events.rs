@@ -27,8 +27,6 @@ pub enum Purpose {
         daemon: Incarnation,
         /// Whether the peer shares this daemon's Kubernetes node or zone.
         proximity: Proximity,
-        /// Whether the peer has version 0.4 or a later one.
-        knows_leases: bool,
     },
     /// A client stores an object.
     Put(overlay_protocol::control::Put),

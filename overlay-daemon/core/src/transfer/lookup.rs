@@ -18,8 +18,7 @@ const FIRST_CENSUS_MS: u64 = 100;
 /// When a lookup ends without an offer or a complete census.
 const TIMEOUT_MS: u64 = 5_000;
 
-pub(super) const NO_PEER: Rejection =
-    unavailable("no peer is connected, or only daemons of version 0.1, which have no objects");
+pub(super) const NO_PEER: Rejection = unavailable("no peer is connected");
 
 pub(super) const fn unavailable(message: &'static str) -> Rejection {
     Rejection::retry_after(Status::Unavailable, message, 500)

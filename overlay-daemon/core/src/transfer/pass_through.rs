@@ -112,7 +112,7 @@ impl PassThrough {
 
         let Some(source) = self.source else { return };
         if is_stalled {
-            // A daemon of version 0.2 passes nothing through, so it must fetch the object.
+            // The source may be passing the pieces through itself. With a copy of its own, it can use all its peers.
             cx.peer_streams.send(source, &ObjectRecord::Relay(key.name));
         }
         let unrequested = self.queue.iter().take(max_in_flight).skip(self.in_flight);

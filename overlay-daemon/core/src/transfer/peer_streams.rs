@@ -35,8 +35,6 @@ pub(super) struct PeerStream {
     pub(super) daemon: Incarnation,
     /// Whether the peer shares this daemon's Kubernetes node or zone.
     pub(super) proximity: Proximity,
-    /// Whether the peer has version 0.4 or later. That version added both roll calls and leases.
-    pub(super) knows_leases: bool,
     pub(super) drain: DrainReports,
     /// When a piece last arrived in the stream's session.
     pub(super) piece_at: Millis,
@@ -123,7 +121,7 @@ impl PeerStreams {
         // With the peers A and B configured, streams to A and to the former peer C have the right count too. Only the
         // node knows that B has no session, and says so in `is_any_missing`.
         let matches_configuration = !self.configured.is_any_missing && daemons.len() == self.configured.count;
-        matches_configuration && tenant_streams().all(|stream| stream.knows_leases && !stream.is_leaving())
+        matches_configuration && tenant_streams().all(|stream| !stream.is_leaving())
     }
 
     /// Adds a peer stream, unless its daemon is banned. Returns false if the daemon is banned or the stream is known
@@ -202,11 +200,10 @@ impl PeerStreams {
         self.banned.truncate(MAX_BANNED);
     }
 
-    /// Sends a record to a peer or a client. Clients, and peers before version 0.4, get the encoding without a lease.
-    /// They see the lease as part of the object's ordinary lifetime.
+    /// Sends a record to a peer or a client. Clients get the encoding without a lease, and see the lease as part
+    /// of the object's ordinary lifetime.
     pub(super) fn send(&mut self, id: StreamId, record: &ObjectRecord) {
-        let knows_leases = self.get(id).is_some_and(|stream| stream.knows_leases);
-        let payload = if knows_leases { record.encode() } else { record.encode_without_lease() };
+        let payload = if self.get(id).is_some() { record.encode() } else { record.encode_without_lease() };
         self.commands.push(Command::Send(id, payload));
     }
 

@@ -114,7 +114,7 @@ impl RollCalls {
         let mut awaited = BTreeSet::new();
         if !missing.is_empty() {
             let record = ObjectRecord::RollCall(id, missing.clone());
-            for stream in cx.peer_streams.matching(|stream| stream.tenant == tenant && stream.knows_leases) {
+            for stream in cx.peer_streams.matching(|stream| stream.tenant == tenant) {
                 if Some(stream) != parent {
                     cx.peer_streams.send(stream, &record);
                     awaited.insert(stream);

@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::{Buf, BufMut, Bytes};
 
 use super::census::{CensusId, Counted, Subject, Tally};
-use super::lease::{LEASE_MS, Lease, Need};
+use super::lease::{Lease, Need};
 use super::name::ObjectName;
 use super::tree::Layout;
 use crate::frame::CHUNK_BYTES;
@@ -130,8 +130,6 @@ pub enum ObjectRecord {
     Remove(ObjectName, u64),
     /// The sender can't say yet whether it keeps an object: ask again.
     Busy(ObjectName),
-    /// The sender has version 0.2, and lacks the capacity to relay an object.
-    NoRoom(ObjectName),
     /// The sender has heard a request, and has no whole copy.
     NotHere(ObjectName),
     /// Count the daemons of which this is true, together with all that you reach.
@@ -153,18 +151,12 @@ pub enum ObjectRecord {
 }
 
 impl ObjectRecord {
-    /// Encodes it for a client, or for a daemon before version 0.4. To them, the whole lifetime is promised.
+    /// Encodes it for a client, to which the whole lifetime is promised.
     #[must_use]
     pub fn encode_without_lease(&self) -> Bytes {
-        let plain = |description: &Description| Description { lease: None, ..description.clone() };
-        match self {
-            Self::Offer(offer) => Self::Offer(Offer { description: plain(&offer.description), ..*offer }).encode(),
-            Self::Keep(description) => Self::Keep(plain(description)).encode(),
-            Self::Census(id, name, Subject::Claim(at_ms)) => {
-                Self::Census(*id, *name, Subject::Extension(at_ms.saturating_add(LEASE_MS))).encode()
-            }
-            other => other.encode(),
-        }
+        let Self::Offer(offer) = self else { return self.encode() };
+        let description = Description { lease: None, ..offer.description.clone() };
+        Self::Offer(Offer { description, ..*offer }).encode()
     }
 
     /// Decodes a payload. None if it is malformed, or of an unknown kind.
@@ -209,7 +201,7 @@ impl ObjectRecord {
             15 => Self::Leaving,
             16 => Self::Remove(name(from)?, from.try_get_u64().ok()?),
             17 => Self::Busy(name(from)?),
-            18 => Self::NoRoom(name(from)?),
+            // 18 is reserved.
             19 => Self::NotHere(name(from)?),
             20 => Self::Census(CensusId::decode(from)?, name(from)?, Subject::decode(from)?),
             21 => Self::Tally(CensusId::decode(from)?, Tally::decode(from)?),
@@ -275,7 +267,6 @@ impl ObjectRecord {
             Self::Release(name) => join(14, &[&name.0]),
             Self::Leaving => join(15, &[]),
             Self::Busy(name) => join(17, &[&name.0]),
-            Self::NoRoom(name) => join(18, &[&name.0]),
             Self::NotHere(name) => join(19, &[&name.0]),
             Self::Remove(name, at_ms) => join(16, &[&name.0, &at_ms.to_be_bytes()]),
             Self::Census(id, name, subject) => join(20, &[&id.encode(), &name.0, &subject.encode()]),

@@ -34,7 +34,7 @@ pub struct LagReport {
     /// The bytes a second that it gets from its peers or sends to them, whichever is more. It is the mean of the
     /// present rate and the recent peak.
     pub speed: u32,
-    /// The peers that it has outrun. Records before version 8 have none.
+    /// The peers that it has outrun.
     pub outrun: Vec<Incarnation>,
 }
 

@@ -44,11 +44,6 @@ impl MemberInfo {
         128 + self.name.len() + self.zone.as_ref().map_or(0, String::len) + peers
     }
 
-    /// Whether this info replaces another one of its author, by the rule of [`Row::supersedes`](super::Row::supersedes).
-    pub fn supersedes(&self, known: &Self) -> bool {
-        (self.version, self.zone.is_some()) > (known.version, known.zone.is_some())
-    }
-
     pub(super) fn encode(&self, out: &mut BytesMut) {
         out.put_u64(self.author.0);
         out.put_u32(self.version);

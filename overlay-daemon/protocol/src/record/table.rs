@@ -118,12 +118,6 @@ impl Row {
         let exclude_same_zone = self.excluded_zone.is_some() && self.excluded_zone == other.excluded_zone;
         !exclude_same_node && !exclude_same_zone
     }
-
-    /// Whether this row replaces another one of its origin. A row that has come through an older daemon has lost its
-    /// zone, so the same version with a zone replaces it too.
-    pub fn supersedes(&self, known: &Self) -> bool {
-        (self.version, self.excluded_zone.is_some()) > (known.version, known.excluded_zone.is_some())
-    }
 }
 
 /// Where a process is in its life.
@@ -142,8 +136,6 @@ pub enum Stage {
 pub enum Contact {
     /// There is no session.
     None,
-    /// The latest session was with a version that does not count.
-    Older,
     /// There is a session with this process, but its table is not known to be up to date.
     Open(Incarnation),
     /// There is a session with this process, which tells every change of its table.
@@ -211,7 +203,6 @@ impl Item {
                 for (name, contact) in peers {
                     let (kind, origin) = match contact {
                         Contact::None => (0, 0),
-                        Contact::Older => (1, 0),
                         Contact::Open(origin) => (2, origin.0),
                         Contact::Live(origin) => (3, origin.0),
                     };
@@ -271,7 +262,7 @@ fn decode_row(from: &mut Bytes) -> Option<Row> {
         let name = Name(from.try_get_u64().ok()?);
         let contact = match (from.try_get_u8().ok()?, from.try_get_u64().ok()?) {
             (0, 0) => Contact::None,
-            (1, 0) => Contact::Older,
+            // 1 is reserved.
             (2, origin) => Contact::Open(Incarnation(origin)),
             (3, origin) => Contact::Live(Incarnation(origin)),
             _ => return None,

@@ -18,17 +18,12 @@ fn envelope(size: u32) -> Arc<Envelope> {
     })
 }
 
-fn log_frame(record: &'static [u8]) -> LogFrame {
-    let record = Bytes::from_static(record);
-    LogFrame { tenant: TenantId(5), logged_ms: 1, published_ms: 2, missed: 3, record }
-}
-
 const SERIAL: Serial = Serial { origin: Incarnation(7), number: 5 };
 
 fn items() -> Vec<Item> {
     let origin = Incarnation(8);
     let last = Serial { origin: Incarnation(9), number: 0 };
-    let contacts = [Contact::None, Contact::Older, Contact::Open(origin), Contact::Live(origin)];
+    let contacts = [Contact::None, Contact::Open(origin), Contact::Live(origin)];
     let peers = contacts.map(|contact| (Name(3), contact)).into();
     vec![
         Item::Retirement(Retirement { entry: SERIAL, last, version: 2, generation: 3, is_settled: true }),
@@ -95,15 +90,9 @@ fn all() -> Vec<Record> {
         Record::Chunk(chunk),
         Record::Gap { missed: 12, topic: None },
         Record::Gap { missed: 1, topic: Some("news".parse().unwrap()) },
-        Record::IHave { complete: true, messages: vec![(MessageId([1; 32]), 0), (MessageId([2; 32]), 7)] },
-        Record::IHave { complete: false, messages: vec![] },
-        Record::Graft { id: MessageId([1; 32]), chunks: 0b101 },
         Record::Prune(Incarnation(7)),
         Record::GraftAll,
         Record::Ack(vec![MessageId([1; 32]), MessageId([2; 32])]),
-        Record::History(7),
-        Record::ReadLog { before: u64::MAX },
-        Record::AnnounceNewest,
         Record::DialTransfers,
         Record::Numbered(label, Record::Begin { origin, envelope: envelope(65_537) }.encode()),
         Record::Sync(3),
@@ -129,14 +118,6 @@ fn all() -> Vec<Record> {
         Record::Progress(Progress { doubt: None, reached: Reached::Counts { counts, is_exact: true } }),
         Record::Progress(Progress { doubt: Some((Cause::Partition, 7)), reached: Reached::Unchanged }),
         Record::Progress(Progress { doubt: Some((Cause::OlderPeer, 0)), reached: Reached::Uncounted }),
-        Record::LogPage(LogPage {
-            next: Next::Before(9),
-            history_ms: 8,
-            frames: vec![log_frame(b"a"), log_frame(b"bc")],
-        }),
-        Record::LogPage(LogPage::new(Next::Page, 0)),
-        Record::LogPage(LogPage::new(Next::End, 1)),
-        Record::LogPage(LogPage::new(Next::Unfinished(4), 2)),
     ]
 }
 
@@ -178,21 +159,21 @@ fn sizes_above_their_limits_are_rejected() {
 /// F8: ids are counted from the number of bytes before any is decoded. Decoded, they take hardly more
 /// memory than the frame did.
 #[test]
-fn f8_announced_ids_are_counted_before_they_are_decoded() {
-    let announce = |ids: usize| {
-        let mut bytes = BytesMut::from(&[IHAVE, 0][..]);
-        bytes.put_bytes(7, 36 * ids);
+fn f8_acknowledged_ids_are_counted_before_they_are_decoded() {
+    let acknowledge = |ids: usize| {
+        let mut bytes = BytesMut::from(&[ACK][..]);
+        bytes.put_bytes(7, 32 * ids);
         bytes.freeze()
     };
-    let Some(Record::IHave { messages, .. }) = Record::decode(announce(MAX_IHAVE_IDS)) else { panic!("too many") };
-    assert_eq!(messages.len(), MAX_IHAVE_IDS);
-    assert!(messages.capacity() * size_of::<(MessageId, u32)>() <= 2 * announce(MAX_IHAVE_IDS).len());
-    for ids in [MAX_IHAVE_IDS + 1, 29_000] {
-        assert_eq!(Record::decode(announce(ids)), None, "{ids} ids");
+    let Some(Record::Ack(ids)) = Record::decode(acknowledge(MAX_ACK_IDS)) else { panic!("too many") };
+    assert_eq!(ids.len(), MAX_ACK_IDS);
+    assert!(ids.capacity() * size_of::<MessageId>() <= 2 * acknowledge(MAX_ACK_IDS).len());
+    for ids in [MAX_ACK_IDS + 1, 29_000] {
+        assert_eq!(Record::decode(acknowledge(ids)), None, "{ids} ids");
     }
 }
 
-/// F8: no record is longer than a log's page with a Message that has the longest topic, headers and payload.
+/// F8: a page can carry a Message that has the longest topic, headers and payload.
 #[test]
 fn f8_the_longest_record_is_a_page_with_a_message() {
     let topic = "t".repeat(MAX_TOPIC_BYTES).parse().unwrap();
@@ -201,10 +182,10 @@ fn f8_the_longest_record_is_a_page_with_a_message() {
     let origin = Origin { daemon: Incarnation(7), time_ms: 0 };
     let payload = Bytes::from(vec![0; CHUNK_BYTES]);
     let record = Record::Message { origin, envelope: envelope.into(), payload: payload.clone() };
-    let frame = LogFrame { record: record.encode(), ..log_frame(b"") };
-    assert_eq!((frame.record.len(), frame.len()), (MAX_MESSAGE_RECORD_BYTES, LogPage::ROOM));
-    let page = LogPage { next: Next::End, history_ms: 0, frames: vec![frame] };
-    assert_eq!(Record::LogPage(page).encode().len(), MAX_RECORD_BYTES);
+    assert_eq!(record.encode().len(), MAX_MESSAGE_RECORD_BYTES);
+    let entry =
+        PageEntry::Message { label: Label { serial: SERIAL, continues: true }, age_ms: 0, record: record.encode() };
+    assert!(Record::Page(Page { is_last: true, entries: vec![entry] }).encode().len() <= MAX_RECORD_BYTES);
     assert_eq!(Publish::Message { number: 1, headers, payload }.encode().len(), MAX_PUBLISH_BYTES);
 }
 

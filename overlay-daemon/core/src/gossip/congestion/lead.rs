@@ -30,7 +30,8 @@ impl Leads {
         let mut outrun = Vec::new();
         let standby = cx.links.standby(tenant);
         // A full link may be too slow to stay live, so any frame counts as contact.
-        for peer in cx.links.counting(tenant).filter(|peer| now.since(peer.link.heard_at) < peer.link.remote.fresh_ms) {
+        for peer in cx.links.of_tenant(tenant).filter(|peer| now.since(peer.link.heard_at) < peer.link.remote.fresh_ms)
+        {
             let daemon = peer.link.remote.daemon;
             let are_counts_known = peer.exchange.is_live() || earlier.contains_key(&daemon);
             if !are_counts_known || standby.contains(peer.id) {

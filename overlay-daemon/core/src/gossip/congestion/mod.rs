@@ -230,15 +230,9 @@ fn find_stragglers(
 }
 
 fn send_news(cx: &mut Context, tenant: TenantId, news: &[News], out: &mut impl LinkOutboxes) {
-    for link in cx.links.ids_where(|link| link.remote.knows_backpressure && !link.is_silent).iter() {
-        let mut reports: Vec<LagReport> =
+    for link in cx.links.ids_where(|link| !link.is_silent).iter() {
+        let reports: Vec<LagReport> =
             news.iter().filter(|news| news.from != Some(link)).map(|news| news.report.clone()).collect();
-        // Outrun peers came into the records together with zones.
-        if cx.links.get(link).is_some_and(|link| !link.remote.knows_zones) {
-            for report in &mut reports {
-                report.outrun.clear();
-            }
-        }
         for part in reports.chunks(REPORTS_PER_RECORD) {
             cx.send_control(link, tenant, &Record::Lag(part.to_vec()), out);
         }

@@ -22,7 +22,8 @@ pub(in crate::gossip) fn review_lost_peers(cx: &mut Context, tenant: TenantId, n
     for (origin, name) in cx.lost_peers.remove(&tenant).unwrap_or_default() {
         let Some(ledger) = cx.ledger(tenant) else { return };
         let in_use = cx.links.in_use(tenant);
-        let peer = cx.links.counting(tenant).find(|peer| peer.link.remote.daemon == origin && in_use.contains(peer.id));
+        let peer =
+            cx.links.of_tenant(tenant).find(|peer| peer.link.remote.daemon == origin && in_use.contains(peer.id));
         if peer.is_some_and(|peer| peer.exchange.is_live()) {
             continue;
         }

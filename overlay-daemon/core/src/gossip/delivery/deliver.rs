@@ -10,11 +10,9 @@ use overlay_protocol::identity::TenantId;
 use overlay_protocol::time::{Deadline, Millis};
 
 use super::order::{Held, ReorderBuffer, Turn};
-use super::version1_order::{Due, Version1Order};
 use super::waiting::must_wait;
-use crate::gossip::ledger::Loss;
 use crate::gossip::links::Route;
-use crate::gossip::message::{Message, saturating_u32};
+use crate::gossip::message::Message;
 use crate::gossip::state::context::Context;
 use crate::gossip::state::log::{Content, Delivery, Disposition, Entry};
 
@@ -25,7 +23,6 @@ const CHECK_MS: u64 = 100;
 #[derive(Debug, Default)]
 pub(in crate::gossip) struct Sequencer {
     buffer: ReorderBuffer,
-    version1: Version1Order,
     next_check: Deadline,
     /// The new entries that local subscribers have not been offered yet.
     deliveries: VecDeque<Delivery>,
@@ -45,16 +42,12 @@ impl Sequencer {
         self.buffer.limit_flows(bytes);
     }
 
-    pub(in crate::gossip) fn version1_mut(&mut self) -> &mut Version1Order {
-        &mut self.version1
-    }
-
     pub(in crate::gossip) fn poll_delivery(&mut self) -> Option<Delivery> {
         self.deliveries.pop_front()
     }
 
     pub(in crate::gossip) fn poll_timeout(&self) -> Option<Millis> {
-        [self.next_check.get(), self.version1.poll_timeout()].into_iter().flatten().min()
+        self.next_check.get()
     }
 
     /// Checks the held messages, if that is due.
@@ -66,7 +59,7 @@ impl Sequencer {
 
     /// The bytes of the held messages, and of what is remembered about their order.
     pub(in crate::gossip) fn memory(&self) -> u64 {
-        self.buffer.memory() + self.version1.bytes()
+        self.buffer.memory()
     }
 
     /// Holds a message back until its turn.
@@ -130,40 +123,8 @@ impl Sequencer {
         }
     }
 
-    /// Delivers a message that need not wait for its publisher's previous one. A message of version 1 may still have to
-    /// wait for an earlier one of its daemon.
-    pub(in crate::gossip) fn deliver(&mut self, cx: &mut Context, entry: Entry, now: Millis) {
-        let Some(message) = entry.message() else { return };
-        let is_held = self.version1.hold(message, now);
-        if is_held {
-            cx.log.hold(message.id, entry);
-            self.release_version1(cx, now);
-        } else {
-            self.log_with_successors(cx, entry, now);
-        }
-    }
-
-    /// Delivers the messages of version 1 whose turn it is.
-    pub(in crate::gossip) fn release_version1(&mut self, cx: &mut Context, now: Millis) {
-        for Due { message, missed } in self.version1.take_due(now) {
-            if missed > 0 {
-                // The topics of the missing messages are unknown, so the gap is reported on the topic of this one.
-                let loss = Loss {
-                    topic: Some(message.envelope.topic.clone()),
-                    missed: saturating_u32(missed),
-                    published_at: message.published_at,
-                    serial: None,
-                };
-                self.append(cx, Entry::new(message.tenant, Content::Loss(loss), Disposition::Ahead), now);
-            }
-            if let Some(entry) = cx.log.take_held(&message.id) {
-                self.log_with_successors(cx, entry, now);
-            }
-        }
-    }
-
-    /// Logs a message, and then the messages that waited for it.
-    fn log_with_successors(&mut self, cx: &mut Context, first: Entry, now: Millis) {
+    /// Logs a message that need not wait, and then the messages that waited for it.
+    pub(in crate::gossip) fn deliver(&mut self, cx: &mut Context, first: Entry, now: Millis) {
         let mut released = VecDeque::new();
         self.log_message(cx, first, &mut released, now);
         while let Some(entry) = released.pop_front() {
@@ -197,8 +158,8 @@ impl Sequencer {
     /// Logs the losses that a tenant's ledger has found.
     pub(in crate::gossip) fn log_losses(&mut self, cx: &mut Context, tenant: TenantId, now: Millis) {
         let Some(ledger) = cx.ledgers.get_mut(&tenant) else { return };
-        // In a mesh with older daemons, the same messages may have come under other numbers.
-        let disposition = if ledger.is_counting() { Disposition::Ahead } else { Disposition::Hidden };
+        // No subscription has begun while the daemon is starting.
+        let disposition = if ledger.is_starting() { Disposition::Hidden } else { Disposition::Ahead };
         for loss in ledger.take_losses() {
             self.buffer.handle_loss(now);
             self.append(cx, Entry::new(tenant, Content::Loss(loss), disposition), now);

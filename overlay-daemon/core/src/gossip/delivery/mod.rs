@@ -2,12 +2,11 @@
 //!
 //! | Modules | Question |
 //! | --- | --- |
-//! | `order`, `version1_order`, `waiting`, `deliver` | When does a message enter the log? |
+//! | `order`, `waiting`, `deliver` | When does a message enter the log? |
 //! | `aliases`, `adoption` | How does a message get a number of another origin? |
 //! | `receive` | What happens to a message that arrives? |
 
 mod order;
-pub(super) mod version1_order;
 mod waiting;
 pub(super) mod deliver;
 mod aliases;

@@ -22,7 +22,7 @@ use super::deliver::Sequencer;
 use super::order::Held;
 use super::waiting::must_wait;
 use crate::gossip::ledger::Stored;
-use crate::gossip::links::{Arrival, Link, LinkId, MessageKey, Route};
+use crate::gossip::links::{Arrival, Link, LinkId, Route};
 use crate::gossip::message::Message;
 use crate::gossip::push::acks::PendingAcks;
 use crate::gossip::push::confirmations::Confirmations;
@@ -33,13 +33,13 @@ use crate::gossip::state::log::{Content, Disposition, Entry};
 use crate::gossip::state::outboxes::LinkOutboxes;
 use crate::outbox::{Source, TrafficClass};
 
-/// What is known about a frame of a message besides its content.
+/// What is known about the first frame of a message besides its content.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::gossip) struct Provenance {
     pub(in crate::gossip) link: LinkId,
     pub(in crate::gossip) tenant: TenantId,
-    /// The number that the sender gave the message, if it counts.
-    pub(in crate::gossip) label: Option<Label>,
+    /// The number that the sender gave the message.
+    pub(in crate::gossip) label: Label,
     pub(in crate::gossip) route: Route,
     pub(in crate::gossip) published_at: Millis,
 }
@@ -69,19 +69,14 @@ impl Pipeline {
             Record::Begin { origin, envelope } => (origin, envelope, None),
             _ => return Err(Reason::Protocol),
         };
-        let Provenance { link, tenant, label, mut route, mut published_at } = provenance;
+        let Provenance { link, tenant, label, route, published_at } = provenance;
         let id = envelope.id(tenant);
         if let Some(link) = cx.links.get_mut(link) {
             link.speed.handle_delivery(now);
         }
-        // The answer of an older daemon looks like a push. Only its announcement has said how old the message is.
-        let announced_time = cx.take_older_request(link, MessageKey { tenant, id }, now);
-        if let Some(announced_time) = announced_time {
-            published_at = announced_time;
-            route = Route::Fetched;
-        }
         let frames = vec![frame];
-        let arrival = Arrival { id, tenant, from: Some(link), label, origin, envelope, published_at, route, frames };
+        let arrival =
+            Arrival { id, tenant, from: Some(link), label: Some(label), origin, envelope, published_at, route, frames };
 
         let is_absorbed = self.absorb_duplicate(cx, &arrival, now, out);
         if is_absorbed {
@@ -101,17 +96,18 @@ impl Pipeline {
     pub(in crate::gossip) fn handle_chunk(
         &mut self,
         cx: &mut Context,
-        provenance: Provenance,
+        link: LinkId,
+        tenant: TenantId,
         chunk: &Chunk,
         frame: &Bytes,
         now: Millis,
         out: &mut impl LinkOutboxes,
     ) -> Result<bool, Reason> {
-        let Some(link) = cx.links.get_mut(provenance.link) else { return Ok(false) };
-        link.speed.handle_delivery(now);
-        let complete = link.assemblies.add(provenance.tenant, chunk, frame, now);
-        postpone_gaps(cx, provenance, now);
-        report_slow_arrival(cx, provenance, now, out);
+        let Some(sender) = cx.links.get_mut(link) else { return Ok(false) };
+        sender.speed.handle_delivery(now);
+        let complete = sender.assemblies.add(tenant, chunk, frame, now);
+        postpone_gaps(cx, link, tenant, now);
+        report_slow_arrival(cx, link, tenant, now, out);
         let has_completed = !complete.is_empty();
         let mut result = Ok(());
         for arrival in complete {
@@ -222,10 +218,7 @@ impl Pipeline {
             let serial = message.label.serial;
             let is_ahead = cx.ledger(key.tenant).is_some_and(|ledger| ledger.have(serial.origin) + 1 < serial.number);
             if route == Route::Pushed || is_ahead {
-                cx.handle_dropped(from, key, message.published_at, now);
-                if let Some(link) = from
-                    && cx.links.get(link).is_some_and(|link| link.remote.knows_backpressure)
-                {
+                if let Some(link) = from {
                     cx.send_control(link, key.tenant, &Record::Dropped(serial), out);
                 }
                 return Err(Reason::Overflow);
@@ -275,8 +268,8 @@ impl Pipeline {
         }
     }
 
-    /// Turns an arrival into a message with a number. It gets this daemon's next number if it comes from a publisher or
-    /// an older daemon, or if another message has taken its own. None if the tenant is not carried here.
+    /// Turns an arrival into a message with a number. It gets this daemon's next number if it comes from a publisher,
+    /// or if another message has taken its own. None if the tenant is not carried here.
     fn number(&self, cx: &mut Context, arrival: Arrival) -> Option<Message> {
         let free_label = check_label(cx, &arrival);
         let label = match free_label {
@@ -287,7 +280,7 @@ impl Pipeline {
         let Arrival { id, tenant, from, label: given_label, origin, envelope, route, mut frames, .. } = arrival;
 
         let first = frames.first_mut()?;
-        // The first frame must carry the label. It has one only if it was pushed with one, which may have to be
+        // The first frame must carry the label. It has one only if a peer has pushed it, and that one may have to be
         // replaced.
         let label_in_frame = if route == Route::Pushed { given_label } else { None };
         if label_in_frame != Some(label) {
@@ -306,7 +299,7 @@ impl Pipeline {
     fn own_label(&self, cx: &Context, arrival: &Arrival) -> Option<Label> {
         let serial = cx.ledger(arrival.tenant)?.next_serial();
         let previous_origin = self.sequencer.buffer().origin_of_previous(arrival.tenant, &arrival.envelope);
-        let continues = arrival.route == Route::OlderLog || previous_origin == Some(cx.daemon);
+        let continues = previous_origin == Some(cx.daemon);
         Some(Label { serial, continues })
     }
 }
@@ -366,17 +359,13 @@ fn is_outdated(cx: &Context, arrival: &Arrival) -> bool {
 /// [`Record::Dropped`], since a prompt second copy would only be dropped too.
 fn begin_assembly(cx: &mut Context, link: LinkId, arrival: Arrival, now: Millis, out: &impl LinkOutboxes) {
     let has_memory = out.has_memory(arrival.envelope.size.into());
-    let dropped = match cx.links.get_mut(link) {
-        Some(link) if has_memory => link.assemblies.begin(arrival, now),
-        _ => Some(arrival),
-    };
-    if let Some(dropped) = dropped {
-        cx.handle_dropped(dropped.from, dropped.key(), dropped.published_at, now);
+    if has_memory && let Some(link) = cx.links.get_mut(link) {
+        link.assemblies.begin(arrival, now);
     }
 }
 
 /// A link can be too slow to stay live, so that an origin goes missing while its message is still arriving.
-fn postpone_gaps(cx: &mut Context, Provenance { link, tenant, .. }: Provenance, now: Millis) {
+fn postpone_gaps(cx: &mut Context, link: LinkId, tenant: TenantId, now: Millis) {
     let Some(link) = cx.links.get(link).filter(|link| link.is_silent) else { return };
     let Some(ledger) = cx.ledgers.get_mut(&tenant) else { return };
     let mut arriving = link.assemblies.arrivals().filter_map(|arrival| arrival.serial_in(tenant));
@@ -386,22 +375,11 @@ fn postpone_gaps(cx: &mut Context, Provenance { link, tenant, .. }: Provenance, 
 }
 
 /// While a large message arrives slowly, tells its sender so, who may be waiting for a confirmation.
-fn report_slow_arrival(cx: &mut Context, provenance: Provenance, now: Millis, out: &mut impl LinkOutboxes) {
-    let Some(link) = cx.links.get_mut(provenance.link) else { return };
+fn report_slow_arrival(cx: &mut Context, id: LinkId, tenant: TenantId, now: Millis, out: &mut impl LinkOutboxes) {
+    let Some(link) = cx.links.get_mut(id) else { return };
     let Some(began_at) = link.assemblies.oldest_began_at() else { return };
     let is_due = link.speed.poll_receipt(began_at, now);
-    if is_due && link.remote.knows_backpressure {
-        cx.send_control(provenance.link, provenance.tenant, &Record::Receiving, out);
-    }
-}
-
-/// Drops the messages whose chunks have stopped coming.
-pub(in crate::gossip) fn drop_stalled_assemblies(cx: &mut Context, now: Millis) {
-    let mut stalled = Vec::new();
-    for link in cx.links.values_mut() {
-        stalled.extend(link.assemblies.take_stalled(now));
-    }
-    for arrival in stalled {
-        cx.handle_dropped(arrival.from, arrival.key(), arrival.published_at, now);
+    if is_due {
+        cx.send_control(id, tenant, &Record::Receiving, out);
     }
 }

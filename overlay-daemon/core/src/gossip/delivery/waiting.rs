@@ -61,7 +61,7 @@ pub(in crate::gossip) fn must_wait(cx: &Context, buffer: &ReorderBuffer, held: &
     }
     // The previous message may be long evicted, or be among the lost ones. Unless there is a sign that it may still
     // come, the wait is only as long as a push can take.
-    may_have_unheard_messages(cx, ledger) || quiet_ms < OLD_MS
+    may_have_unheard_messages(ledger) || quiet_ms < OLD_MS
 }
 
 /// Whether no loss or eviction explains why the previous message is missing from an origin without a hole. A dishonest
@@ -72,17 +72,12 @@ fn is_previous_number_taken(ledger: &Ledger, buffer: &ReorderBuffer, held: &Held
     let last_delivered = buffer.last_serial_in_flow_of(message).filter(|last| last.origin == origin);
     let last_gone = ledger.sequence(origin).map_or(0, Sequence::last_gone);
     let may_be_gone = last_gone > last_delivered.map_or(0, |last| last.number);
-    // What an older daemon has lost never got a number.
-    let may_be_uncounted = !ledger.is_counting() || held.route == Route::OlderLog;
-    !may_be_gone && !may_be_uncounted
+    !may_be_gone && !ledger.is_starting()
 }
 
-/// Whether messages may still come that no peer's count shows: the daemon is cut off from a part of the mesh, or an
-/// older peer has announced ids that it lacks.
-fn may_have_unheard_messages(cx: &Context, ledger: &Ledger) -> bool {
-    let is_cut_off = ledger.doubt().is_some_and(|doubt| !matches!(doubt.cause, Cause::Behind | Cause::OlderPeer));
-    let awaits_older_peer = cx.links.older().any(|older| !older.missing.is_empty());
-    is_cut_off || awaits_older_peer
+/// Whether messages may still come that no peer's count shows, because the daemon is cut off from a part of the mesh.
+fn may_have_unheard_messages(ledger: &Ledger) -> bool {
+    ledger.doubt().is_some_and(|doubt| doubt.cause != Cause::Behind)
 }
 
 /// Whether a held message should wait because its predecessor, which has the same origin, may be behind a recent cut or

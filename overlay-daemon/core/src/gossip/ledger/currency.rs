@@ -5,18 +5,16 @@
 //! | The daemon | Cause |
 //! | --- | --- |
 //! | is not ready yet | `Starting` |
-//! | has no synced peer, while it is starting or while one of the next two lines applies | `Isolated` |
-//! | is in a mesh with an older daemon | `OlderPeer` |
+//! | has no synced peer, while it is starting or the mesh is split | `Isolated` |
 //! | can't reach two peers of each other, and no gap stands for what they may have accepted | `Partition` |
 //! | does not keep up, or lacks an overdue message | `Behind` |
-//! | was in a mesh with an older daemon a moment ago | `OlderPeer` |
 
 use overlay_protocol::counts::Cause;
-use overlay_protocol::record::{Contact, Series};
+use overlay_protocol::record::Series;
 use overlay_protocol::time::Millis;
 
 use super::deadlines::Deadlines;
-use super::ended::{CUT_DETECTION_MS, SPREAD_MS};
+use super::ended::CUT_DETECTION_MS;
 use super::lag::LagTracker;
 use super::origin_table::OriginTable;
 use super::peer_snapshot::PeerSnapshot;
@@ -49,8 +47,6 @@ pub(super) struct Currency {
     /// When the last doubt ended. It has no meaning while the daemon is in doubt.
     current_since: Millis,
     lag: LagTracker,
-    /// When the mesh last had an older daemon, or was still recovering from that. None once it has recovered.
-    mixed_at: Option<Millis>,
     /// When the daemon was last in doubt because it was isolated, or because the mesh was split.
     cut_at: Option<Millis>,
     /// Until when it was last isolated.
@@ -63,7 +59,6 @@ impl Currency {
             doubt: Some(DaemonDoubt { cause: Cause::Starting, since: now }),
             current_since: now,
             lag: LagTracker::default(),
-            mixed_at: None,
             cut_at: None,
             isolated_until: None,
         }
@@ -76,11 +71,6 @@ impl Currency {
     /// Since when the daemon has been current. None if it is not.
     pub(super) fn current_since(&self) -> Option<Millis> {
         self.doubt.is_none().then_some(self.current_since)
-    }
-
-    /// Whether the mesh has an older daemon, or has not yet recovered from that.
-    pub(super) fn is_mesh_mixed(&self) -> bool {
-        self.mixed_at.is_some()
     }
 
     pub(super) fn cut_at(&self) -> Option<Millis> {
@@ -113,7 +103,6 @@ impl Currency {
         now: Millis,
     ) -> bool {
         let doubt_before = self.doubt;
-        let was_mixed = self.is_mesh_mixed();
         let reachability = table.membership.reachability();
 
         let mut cause = cause_of_hidden_messages(reachability, snapshot, phase);
@@ -128,10 +117,6 @@ impl Currency {
                 cause = Some(Cause::Behind);
             }
         }
-        self.review_mixed_mesh(reachability, snapshot, cause, now);
-        if cause.is_none() && self.is_mesh_mixed() {
-            cause = Some(Cause::OlderPeer);
-        }
         self.set_cause(cause, now);
         // A daemon that is starting reports only that, even if it is in a partition too.
         let may_be_in_partition = matches!(cause, Some(Cause::Starting | Cause::Partition));
@@ -140,29 +125,7 @@ impl Currency {
             self.cut_at = Some(now);
         }
 
-        self.doubt != doubt_before || self.is_mesh_mixed() != was_mixed
-    }
-
-    /// The last older daemon may have stood between two parts of the mesh, which must first exchange their numbers. So
-    /// the mesh counts as mixed until it has been quiet for [`SPREAD_MS`] without one.
-    fn review_mixed_mesh(
-        &mut self,
-        reachability: &Reachability,
-        snapshot: &PeerSnapshot,
-        cause: Option<Cause>,
-        now: Millis,
-    ) {
-        if reachability.has_older {
-            self.mixed_at = Some(now);
-            return;
-        }
-        let Some(mixed_at) = self.mixed_at else { return };
-        let is_syncing = snapshot.has_contact(|contact| matches!(contact, Contact::Open(_)));
-        if cause.is_some() || is_syncing {
-            self.mixed_at = Some(now);
-        } else if now.since(mixed_at) >= SPREAD_MS {
-            self.mixed_at = None;
-        }
+        self.doubt != doubt_before
     }
 
     fn set_cause(&mut self, cause: Option<Cause>, now: Millis) {
@@ -176,29 +139,21 @@ impl Currency {
             self.doubt = None;
             return;
         };
-        let since = match self.doubt {
-            None => now,
-            // An upgrade may last for days. Trouble during it must not look as old as that.
-            Some(before) if before.cause == Cause::OlderPeer && cause != Cause::OlderPeer => now,
-            Some(before) => before.since,
-        };
+        let since = self.doubt.map_or(now, |before| before.since);
         self.doubt = Some(DaemonDoubt { cause, since });
     }
 }
 
-/// Why there may be messages that the daemon has not heard of: the first four lines of the table above.
+/// Why there may be messages that the daemon has not heard of: the first three lines of the table above.
 fn cause_of_hidden_messages(reachability: &Reachability, snapshot: &PeerSnapshot, phase: StartPhase) -> Option<Cause> {
     // Until a peer has announced its whole table, this daemon may lack retirements on which the positions of
     // subscriptions rely.
-    let has_synced_peer = snapshot.has_contact(|contact| matches!(contact, Contact::Live(_) | Contact::Older));
-    let is_connected = snapshot.is_connected && has_synced_peer;
-    let needs_peer = phase == StartPhase::ReadyWithoutPeers || reachability.is_split || reachability.has_older;
+    let is_connected = snapshot.is_connected && snapshot.has_live_peer();
+    let needs_peer = phase == StartPhase::ReadyWithoutPeers || reachability.is_split;
     if phase == StartPhase::NotReady {
         Some(Cause::Starting)
     } else if needs_peer && !is_connected {
         Some(Cause::Isolated)
-    } else if reachability.has_older {
-        Some(Cause::OlderPeer)
     } else if reachability.may_hide_messages() {
         Some(Cause::Partition)
     } else {

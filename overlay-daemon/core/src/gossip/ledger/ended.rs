@@ -81,12 +81,12 @@ impl EndedOrigins {
         self.joint_losses
     }
 
-    /// Finds the origins that have ended. While the mesh is split or has older daemons, there is no way to tell, and
-    /// all waits begin anew. The reachability must be up to date.
+    /// Finds the origins that have ended. While the mesh is split, there is no way to tell, and all waits begin anew.
+    /// The reachability must be up to date.
     pub(super) fn update(&mut self, table: &mut OriginTable, snapshot: &PeerSnapshot, now: Millis) {
         let before = std::mem::take(&mut self.origins);
         let reachability = table.membership.reachability();
-        if reachability.is_split || reachability.has_older {
+        if reachability.is_split {
             return;
         }
         // Only an origin with a count can be retired.

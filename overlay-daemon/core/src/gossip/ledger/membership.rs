@@ -182,11 +182,6 @@ impl Membership {
         self.reachability.reachable.contains(&origin)
     }
 
-    /// Whether the mesh has a daemon of an older version, which keeps no counts of messages.
-    pub(in crate::gossip) fn has_older(&self) -> bool {
-        self.reachability.has_older
-    }
-
     /// Whether a peer is running, but is reachable only through other daemons.
     pub(in crate::gossip) fn lacks_session(&self) -> bool {
         self.reachability.lacks_session

@@ -193,12 +193,6 @@ impl Ledger {
         self.newcomers.awaits_introduction()
     }
 
-    /// Whether counts say what a subscription has. They don't while the mesh has older daemons, because a message then
-    /// has different numbers in different parts of the mesh.
-    pub(super) fn is_counting(&self) -> bool {
-        !self.is_starting() && !self.currency.is_mesh_mixed()
-    }
-
     /// Why the daemon is not current. None if it is.
     pub(super) fn doubt(&self) -> Option<DaemonDoubt> {
         self.currency.doubt()
@@ -238,7 +232,7 @@ impl Ledger {
 
     /// Makes and reads the positions of subscriptions.
     pub(super) fn positions(&self) -> Positions<'_> {
-        Positions::new(&self.table, &self.currency, self.is_counting(), self.mesh_started_at, self.max_listed)
+        Positions::new(&self.table, &self.currency, self.mesh_started_at, self.max_listed)
     }
 
     /// A subscription resumes with these counts. Returns a time at which all of their unknown origins existed.

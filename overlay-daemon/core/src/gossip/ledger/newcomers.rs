@@ -51,9 +51,9 @@ impl Newcomers {
 
     /// Notes whether this daemon is introduced by now, or needs no introduction.
     pub(super) fn review_introduction(&mut self, snapshot: &PeerSnapshot, membership: &Membership) {
-        // A peer that takes no part in the counting has no row that could name this daemon, and relies on none.
+        // A peer that does not carry the tenant has no row that could name this daemon, and relies on none.
         let needs_introduction =
-            self.awaits_introduction() && !snapshot.peers.is_empty() && !snapshot.has_uncounted_peer;
+            self.awaits_introduction() && !snapshot.peers.is_empty() && !snapshot.has_peer_without_tenant;
         if !needs_introduction || is_named(self.own_name, membership) {
             self.is_introduced = true;
         }
@@ -68,7 +68,7 @@ impl Newcomers {
     ) -> Vec<(Name, Contact)> {
         let mut peers = Vec::with_capacity(snapshot.peers.len());
         for &(name, contact) in &snapshot.peers {
-            let is_newcomer = self.names.contains(&name) && contact != Contact::Older;
+            let is_newcomer = self.names.contains(&name);
             if !is_newcomer || self.has_met(name, membership, now) {
                 peers.push((name, contact));
             } else if self.is_introduced || matches!(contact, Contact::Live(_)) {

@@ -138,7 +138,7 @@ impl OriginTable {
         if row.origin == self.sequences.own() || !self.sequences.contains(row.origin) {
             return;
         }
-        let is_outdated = self.membership.row(row.origin).is_some_and(|known| !row.supersedes(known));
+        let is_outdated = self.membership.row(row.origin).is_some_and(|known| row.version <= known.version);
         let is_retired = self.retirements.of(row.origin).any(|retirement| retirement.version >= row.version);
         if !is_outdated && !is_retired && self.membership.has_capacity_for(&row) {
             self.membership.insert(row);

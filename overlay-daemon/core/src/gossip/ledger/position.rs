@@ -35,8 +35,6 @@ pub(in crate::gossip) struct Resumption {
 pub(in crate::gossip) struct Positions<'a> {
     table: &'a OriginTable,
     currency: &'a Currency,
-    /// Whether counts say what a subscription has.
-    is_counting: bool,
     mesh_started_at: Millis,
     /// The origins that a position lists, at most.
     max_listed: usize,
@@ -46,11 +44,10 @@ impl<'a> Positions<'a> {
     pub(super) fn new(
         table: &'a OriginTable,
         currency: &'a Currency,
-        is_counting: bool,
         mesh_started_at: Millis,
         max_listed: usize,
     ) -> Self {
-        Self { table, currency, is_counting, mesh_started_at, max_listed }
+        Self { table, currency, mesh_started_at, max_listed }
     }
 
     /// The counts up to which the log has had everything.
@@ -67,7 +64,7 @@ impl<'a> Positions<'a> {
     /// The counts that a daemon in doubt has heard of and has not logged yet. These messages are older than a
     /// subscription that begins now, so it skips them.
     pub(in crate::gossip) fn backlog(self) -> Counts {
-        if self.currency.doubt().is_none() || !self.is_counting {
+        if self.currency.doubt().is_none() {
             return Counts::default();
         }
         let behind = self.table.sequences.listed().filter(|(_, sequence)| sequence.heard() > sequence.logged());
@@ -76,9 +73,6 @@ impl<'a> Positions<'a> {
 
     /// The position of a subscription that has read the whole log, and that also has what `covered` covers.
     pub(in crate::gossip) fn at_end_of_log(self, covered: &Counts) -> Reached {
-        if !self.is_counting {
-            return Reached::Uncounted;
-        }
         let mut counts = self.logged_counts();
         // This daemon is always listed, so that a mesh which has lost everything sees an unknown origin.
         counts.retain(|serial| serial.number > 0 || serial.origin == self.table.sequences.own());

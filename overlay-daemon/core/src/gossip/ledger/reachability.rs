@@ -41,8 +41,6 @@ type PresentNames = HashSet<Name, RandomState>;
 pub(super) struct Reachability {
     /// The origins to which a chain of live sessions leads.
     pub(super) reachable: BTreeSet<Incarnation>,
-    /// Whether a reachable origin has a peer of an older version, which keeps no counts of messages.
-    pub(super) has_older: bool,
     /// Whether two daemons are out of reach that may be running, and may be peers of each other.
     pub(super) is_split: bool,
     /// Whether the mesh has a daemon whose row has never come.
@@ -91,7 +89,6 @@ impl Reachability {
         let own_row = rows.get(&own);
         let mut result = Self {
             reachable,
-            has_older: reachable_rows.iter().any(|row| has_older_peer(row)),
             is_split: absent.has_confirming_pair || may_have_unknown_pair,
             has_unknown_daemon,
             has_dependant: own_row.is_some_and(|row| has_dependant(rows, row, &running)),
@@ -221,11 +218,11 @@ impl Reachability {
     }
 }
 
-/// The process with which there is a session. None without a session, and for a peer of an older version.
+/// The process with which there is a session. None without a session.
 fn process_of(contact: Contact) -> Option<Incarnation> {
     match contact {
         Contact::Open(origin) | Contact::Live(origin) => Some(origin),
-        Contact::None | Contact::Older => None,
+        Contact::None => None,
     }
 }
 
@@ -240,15 +237,11 @@ fn names_another_process(row: &Row, peer: &Row) -> bool {
     has_session && processes_named(row, peer.name).all(|origin| origin != peer.origin)
 }
 
-fn has_older_peer(row: &Row) -> bool {
-    row.peers.iter().any(|(_, contact)| *contact == Contact::Older)
-}
-
 /// The peers with which an origin has a live session, by its own row.
 pub(super) fn live_contacts(row: &Row) -> impl Iterator<Item = Incarnation> {
     row.peers.iter().filter_map(|(_, contact)| match contact {
         Contact::Live(origin) => Some(*origin),
-        Contact::None | Contact::Older | Contact::Open(_) => None,
+        Contact::None | Contact::Open(_) => None,
     })
 }
 
@@ -378,10 +371,10 @@ impl AbsentNames {
     }
 }
 
-/// The counting peers of a row whose names are not `present`.
+/// The peers of a row whose names are not `present`.
 fn absent_peers(row: &Row, present: &PresentNames) -> impl Iterator<Item = Name> {
-    let counting = row.peers.iter().filter(|(_, contact)| *contact != Contact::Older).map(|(name, _)| *name);
-    counting.filter(|name| *name != row.name && !present.contains(name))
+    let names = row.peers.iter().map(|(name, _)| *name);
+    names.filter(|name| *name != row.name && !present.contains(name))
 }
 
 /// Whether every known process of this name has published its last row.

@@ -1,7 +1,6 @@
 //! A daemon starts with an empty log, but subscriptions that resume there need the messages from before its start. So
 //! it first fetches them from its peers. This module decides when that is over.
 
-use overlay_protocol::record::Contact;
 use overlay_protocol::time::Millis;
 
 use super::ended::SPREAD_MS;
@@ -48,13 +47,12 @@ impl Startup {
 
     /// Whether the counts that this daemon has heard of show all that there is to fetch.
     fn knows_what_exists(&self, table: &OriginTable, snapshot: &PeerSnapshot, now: Millis) -> bool {
-        let has_live_peer = snapshot.has_contact(|contact| matches!(contact, Contact::Live(_)));
         // The first peer may have just started too, and know as little. So the daemon waits a while for the others.
         let reachability = table.membership.reachability();
         let sees_whole_mesh = !reachability.is_split && !reachability.has_unknown_daemon;
         let connected_ms = self.connected_at.map_or(0, |at| now.since(at));
         let has_waited = now.since(self.started_at) >= SPREAD_MS && connected_ms >= FIRST_PEER_MS;
-        has_live_peer && !snapshot.needs_older_history && (sees_whole_mesh || has_waited)
+        snapshot.has_live_peer() && (sees_whole_mesh || has_waited)
     }
 
     /// Whether the daemon is not ready yet. One that finds no peer at all becomes ready after [`SPREAD_MS`].

@@ -79,7 +79,7 @@ fn is_handed_over(cx: &Context, tenant: TenantId, counts: &[Serial]) -> bool {
     }
     let mut staying: Vec<&Exchange> = Vec::new();
     let mut outlasting: Vec<&Exchange> = Vec::new();
-    for peer in cx.links.counting(tenant) {
+    for peer in cx.links.of_tenant(tenant) {
         let has_left = ledger.membership().stage_of(peer.link.remote.daemon) == Some(Stage::Done);
         if peer.exchange.is_live() && !has_left {
             staying.push(peer.exchange);

@@ -6,24 +6,18 @@ use overlay_protocol::identity::TenantId;
 use overlay_protocol::record::Record;
 use overlay_protocol::time::Millis;
 
-use crate::gossip::links::{Exchange, Link, LinkId, OlderLink, PeerVersion, Remote, SyncState};
+use crate::gossip::links::{Exchange, Link, LinkId, Remote, SyncState};
 use crate::gossip::repair::fetch::Fetcher;
 use crate::gossip::repair::overdue;
 use crate::gossip::state::context::Context;
 use crate::gossip::state::outboxes::LinkOutboxes;
-use crate::gossip::state::peers::Uncounted;
 
-/// Adds a new link. `older` is its state if the peer is of an older version.
-pub(in crate::gossip) fn add_link(cx: &mut Context, id: LinkId, remote: Remote, older: Option<OlderLink>, now: Millis) {
+/// Adds a new link.
+pub(in crate::gossip) fn add_link(cx: &mut Context, id: LinkId, remote: Remote, now: Millis) {
     let mut link = Link::new(remote, now);
-    link.older = older;
     for tenant in cx.tenants() {
-        if remote.version == PeerVersion::Counting {
-            cx.peers.set_counted(tenant, remote.name);
-            link.exchanges.insert(tenant, Exchange::default());
-        } else {
-            cx.peers.set_uncounted(tenant, remote.name, Uncounted::OlderVersion);
-        }
+        cx.peers.forget_refusal(tenant, remote.name);
+        link.exchanges.insert(tenant, Exchange::default());
     }
     cx.links.insert(id, link);
     cx.next_review.by(now);
@@ -34,14 +28,9 @@ pub(in crate::gossip) fn add_link(cx: &mut Context, id: LinkId, remote: Remote, 
 pub(in crate::gossip) fn restart_tenant(cx: &mut Context, id: LinkId, tenant: TenantId, now: Millis) {
     let Some(link) = cx.links.get_mut(id) else { return };
     let Some(ledger) = cx.ledgers.get(&tenant) else { return };
-    if let Some(older) = &mut link.older {
-        // The ids of the whole log are announced again.
-        older.announced.next = 0;
-        cx.peers.set_uncounted(tenant, link.remote.name, Uncounted::OlderVersion);
-    } else if let Some(exchange) = link.exchanges.get_mut(&tenant) {
-        exchange.restart(ledger.everything());
-        cx.peers.set_counted(tenant, link.remote.name);
-    }
+    let Some(exchange) = link.exchanges.get_mut(&tenant) else { return };
+    exchange.restart(ledger.everything());
+    cx.peers.forget_refusal(tenant, link.remote.name);
     cx.announcements.handle_changed_links(now);
     cx.next_review.by(now);
 }
@@ -50,7 +39,7 @@ pub(in crate::gossip) fn restart_tenant(cx: &mut Context, id: LinkId, tenant: Te
 pub(in crate::gossip) fn handle_tenant_refused(cx: &mut Context, id: LinkId, tenant: TenantId, now: Millis) {
     let Some(link) = cx.links.get(id) else { return };
     if cx.ledgers.contains_key(&tenant) {
-        cx.peers.set_uncounted(tenant, link.remote.name, Uncounted::LacksTenant);
+        cx.peers.note_refusal(tenant, link.remote.name);
         cx.next_review.by(now);
     }
 }

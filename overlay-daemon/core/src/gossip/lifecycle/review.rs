@@ -8,11 +8,10 @@ use overlay_protocol::record::{Contact, Name, Stage};
 use overlay_protocol::time::Millis;
 
 use super::liveness::review_contact;
-use crate::gossip::compat::needs_older_history;
 use crate::gossip::delivery::adoption::review_lost_peers;
 use crate::gossip::delivery::deliver::Sequencer;
 use crate::gossip::ledger::{Ledger, PeerSnapshot, REMOVED};
-use crate::gossip::links::Link;
+use crate::gossip::links::{Exchange, Link};
 use crate::gossip::repair::announce;
 use crate::gossip::repair::fetch::Fetcher;
 use crate::gossip::repair::overdue::review_deadlines;
@@ -91,8 +90,7 @@ fn take_snapshot(cx: &Context, fetcher: &Fetcher, tenant: TenantId, out: &impl L
     PeerSnapshot {
         peers: contacts(cx, ledger, tenant),
         is_connected: cx.links.ids().iter().any(|link| cx.is_working(link, tenant, out)),
-        has_uncounted_peer: cx.peers.has_uncounted(tenant),
-        needs_older_history: needs_older_history(cx),
+        has_peer_without_tenant: cx.peers.any_lacks_tenant(tenant),
         offers: offers_beyond_own_count.collect(),
     }
 }
@@ -112,8 +110,7 @@ fn contacts(cx: &Context, ledger: &Ledger, tenant: TenantId) -> Vec<(Name, Conta
     for &name in cx.peers.names() {
         let has_link = cx.links.values().any(|link| link.remote.name == name);
         if !has_link {
-            let contact = if cx.peers.is_older(tenant, name) { Contact::Older } else { Contact::None };
-            contacts.push((name, contact));
+            contacts.push((name, Contact::None));
         }
     }
     contacts.retain(|(name, _)| !cx.peers.lacks_tenant(tenant, *name));
@@ -121,11 +118,8 @@ fn contacts(cx: &Context, ledger: &Ledger, tenant: TenantId) -> Vec<(Name, Conta
     contacts
 }
 
-/// How this daemon is connected with the peer on a link. A peer of an older version has no exchange for any tenant.
+/// How this daemon is connected with the peer on a link.
 fn contact_of(link: &Link, tenant: TenantId) -> Contact {
-    match link.exchanges.get(&tenant) {
-        None => Contact::Older,
-        Some(exchange) if exchange.is_live() => Contact::Live(link.remote.daemon),
-        Some(_) => Contact::Open(link.remote.daemon),
-    }
+    let is_live = link.exchanges.get(&tenant).is_some_and(Exchange::is_live);
+    if is_live { Contact::Live(link.remote.daemon) } else { Contact::Open(link.remote.daemon) }
 }

@@ -12,13 +12,19 @@ use overlay_protocol::record::{CHUNK_PREFIX_BYTES, Chunk, Label};
 use overlay_protocol::time::Millis;
 
 use super::id::LinkId;
-use super::missing_ids::MessageKey;
 
 /// The most messages that may be incomplete on one link. A further one evicts the oldest.
 const MAX_INCOMPLETE: usize = 16;
 
 /// A message that gets no chunk for this long is dropped.
 const MAX_STALL_MS: u64 = 10_000;
+
+/// A message of a tenant. The same id on the stream of another tenant is another message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::gossip) struct MessageKey {
+    pub(in crate::gossip) tenant: TenantId,
+    pub(in crate::gossip) id: MessageId,
+}
 
 /// A message on its way into the daemon. It is not counted yet, and may be incomplete.
 #[derive(Debug)]
@@ -27,13 +33,13 @@ pub(in crate::gossip) struct Arrival {
     pub(in crate::gossip) tenant: TenantId,
     /// None if it comes from a local publisher.
     pub(in crate::gossip) from: Option<LinkId>,
-    /// The number that its sender gave it. None unless it comes from a peer that counts.
+    /// The number that its sender gave it. None if it comes from a local publisher.
     pub(in crate::gossip) label: Option<Label>,
     pub(in crate::gossip) origin: Origin,
     pub(in crate::gossip) envelope: Arc<Envelope>,
     pub(in crate::gossip) published_at: Millis,
     pub(in crate::gossip) route: Route,
-    /// Its Message or Begin, and then every Chunk. The first one is a Numbered record if it was pushed with a label.
+    /// Its Message or Begin, and then every Chunk. The first one is a Numbered record if a peer has pushed it.
     pub(in crate::gossip) frames: Vec<Bytes>,
 }
 
@@ -65,8 +71,6 @@ pub(in crate::gossip) enum Route {
     Pushed,
     /// It came in answer to a request.
     Fetched,
-    /// It was read from the log of an older daemon, in the order of that log.
-    OlderLog,
 }
 
 #[derive(Debug)]
@@ -104,12 +108,14 @@ impl Assembly {
 pub(in crate::gossip) struct Assemblies(Vec<Assembly>);
 
 impl Assemblies {
-    /// Begins to assemble a message. Returns the one that was evicted to make room, if any.
-    pub(in crate::gossip) fn begin(&mut self, mut arrival: Arrival, now: Millis) -> Option<Arrival> {
+    /// Begins to assemble a message.
+    pub(in crate::gossip) fn begin(&mut self, mut arrival: Arrival, now: Millis) {
         self.0.retain(|assembly| assembly.arrival.id != arrival.id);
         arrival.frames.resize(1 + arrival.envelope.chunk_count() as usize, Bytes::new());
         self.0.push(Assembly { arrival, began_at: now, last_chunk_at: now });
-        if self.0.len() > MAX_INCOMPLETE { Some(self.0.remove(0).arrival) } else { None }
+        if self.0.len() > MAX_INCOMPLETE {
+            self.0.remove(0);
+        }
     }
 
     /// Adds a chunk, and takes the messages that it completes. Messages with the same payload share their chunks, so
@@ -124,17 +130,13 @@ impl Assemblies {
         for assembly in &mut self.0 {
             assembly.offer(tenant, chunk, frame, now);
         }
-        self.take_where(Assembly::is_complete)
+        let complete = self.0.extract_if(.., |assembly| assembly.is_complete());
+        complete.map(|assembly| assembly.arrival).collect()
     }
 
-    /// Takes the messages whose chunks have stopped coming.
-    pub(in crate::gossip) fn take_stalled(&mut self, now: Millis) -> Vec<Arrival> {
-        self.take_where(|assembly| now.since(assembly.last_chunk_at) >= MAX_STALL_MS)
-    }
-
-    fn take_where(&mut self, matches: impl Fn(&Assembly) -> bool) -> Vec<Arrival> {
-        let taken = self.0.extract_if(.., |assembly| matches(assembly));
-        taken.map(|assembly| assembly.arrival).collect()
+    /// Drops the messages whose chunks have stopped coming.
+    pub(in crate::gossip) fn drop_stalled(&mut self, now: Millis) {
+        self.0.retain(|assembly| now.since(assembly.last_chunk_at) < MAX_STALL_MS);
     }
 
     pub(in crate::gossip) fn arrivals(&self) -> impl Iterator<Item = &Arrival> {

@@ -2,26 +2,21 @@
 //! a daemon knows about a peer is kept in its [`Link`], and ends with it.
 
 mod id;
-mod version;
 mod round_trip;
 mod speed;
 mod quota;
 mod in_flight;
 mod requester;
 mod exchange;
-mod missing_ids;
-mod older;
 mod assembly;
 
 use std::collections::BTreeMap;
 
 use assembly::Assemblies;
-pub(super) use assembly::{Arrival, Route};
+pub(super) use assembly::{Arrival, MessageKey, Route};
 pub(super) use exchange::{Exchange, SyncState};
 pub use id::LinkId;
 pub(crate) use id::LinkSet;
-pub(super) use missing_ids::{MAX_ASKED, MessageKey, MissingId};
-pub(super) use older::{IdAnnouncements, OlderLink, Pause};
 use overlay_protocol::freshness::Freshness;
 use overlay_protocol::identity::{Incarnation, TenantId};
 use overlay_protocol::record::Name;
@@ -29,7 +24,6 @@ use overlay_protocol::time::Millis;
 use quota::AnswerQuota;
 pub(super) use speed::MAX_ANSWER_BYTES;
 use speed::Speed;
-pub use version::PeerVersion;
 
 use super::ledger::Sequence;
 use crate::admission::usage::Usage;
@@ -45,20 +39,12 @@ pub struct Remote {
     pub daemon: Incarnation,
     /// Its name.
     pub name: Name,
-    /// The version of the protocol that it speaks.
-    pub version: PeerVersion,
     /// Whether it shares this daemon's node or zone.
     pub proximity: Proximity,
     /// After this many milliseconds without a frame, it counts as out of reach.
     pub silence_timeout_ms: u64,
     /// It also does so this many milliseconds after the last ping that it has answered.
     pub fresh_ms: u64,
-    /// Whether it knows the record [`Overdue`](overlay_protocol::record::Overdue).
-    pub knows_overdue: bool,
-    /// Whether its records are of [`BACKPRESSURE_SINCE`](overlay_protocol::record::BACKPRESSURE_SINCE) or later.
-    pub knows_backpressure: bool,
-    /// Whether its records are of [`ZONES_SINCE`](overlay_protocol::record::ZONES_SINCE) or later.
-    pub knows_zones: bool,
 }
 
 /// A session with a peer.
@@ -75,10 +61,8 @@ pub(super) struct Link {
     pub(super) quiet_usage: Usage,
     pub(super) quota: AnswerQuota,
     pub(super) assemblies: Assemblies,
-    /// There is one exchange for each tenant. A peer of an older version knows no counts, and has none.
+    /// There is one exchange for each tenant.
     pub(super) exchanges: BTreeMap<TenantId, Exchange>,
-    /// Set if the peer is of an older version.
-    pub(super) older: Option<OlderLink>,
     /// A newer link to the same process, which is about to take over from this one.
     pub(super) replacement: Option<LinkId>,
 }
@@ -95,7 +79,6 @@ impl Link {
             quota: AnswerQuota::default(),
             assemblies: Assemblies::default(),
             exchanges: BTreeMap::new(),
-            older: None,
             replacement: None,
         }
     }
@@ -118,14 +101,13 @@ impl Link {
 
     /// An estimate of the memory that it takes besides its assemblies.
     pub(super) fn memory(&self) -> u64 {
-        let exchanges: u64 = self.exchanges.values().map(Exchange::memory).sum();
-        exchanges + self.older.as_ref().map_or(0, |older| older.missing.memory())
+        self.exchanges.values().map(Exchange::memory).sum()
     }
 }
 
-/// A link to a peer whose version announces counts, with its exchange for one tenant.
+/// A link with its exchange for one tenant.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct CountingPeer<'a> {
+pub(super) struct TenantLink<'a> {
     pub(super) id: LinkId,
     pub(super) link: &'a Link,
     pub(super) exchange: &'a Exchange,
@@ -199,24 +181,20 @@ impl Links {
         self.iter().filter(|(_, link)| matches(link)).map(|(id, _)| id).collect()
     }
 
-    pub(super) fn version(&self, id: LinkId) -> Option<PeerVersion> {
-        self.get(id).map(|link| link.remote.version)
-    }
-
-    /// The peers whose version announces counts, each with its exchange for a tenant.
-    pub(super) fn counting(&self, tenant: TenantId) -> impl Iterator<Item = CountingPeer<'_>> {
+    /// All links, each with its exchange for a tenant.
+    pub(super) fn of_tenant(&self, tenant: TenantId) -> impl Iterator<Item = TenantLink<'_>> {
         self.iter().filter_map(move |(id, link)| {
             let exchange = link.exchanges.get(&tenant)?;
-            Some(CountingPeer { id, link, exchange })
+            Some(TenantLink { id, link, exchange })
         })
     }
 
     /// The exchanges of all links for a tenant.
     pub(super) fn exchanges(&self, tenant: TenantId) -> impl Iterator<Item = &Exchange> {
-        self.counting(tenant).map(|peer| peer.exchange)
+        self.of_tenant(tenant).map(|peer| peer.exchange)
     }
 
-    /// The exchange of one link for a tenant. None if the peer is of an older version.
+    /// The exchange of one link for a tenant.
     pub(super) fn exchange(&self, id: LinkId, tenant: TenantId) -> Option<&Exchange> {
         self.get(id)?.exchanges.get(&tenant)
     }
@@ -238,15 +216,6 @@ impl Links {
                 exchange.compare_checksums(origin, own);
             }
         }
-    }
-
-    /// The links to peers of older versions.
-    pub(super) fn older(&self) -> impl Iterator<Item = &OlderLink> {
-        self.values().filter_map(|link| link.older.as_ref())
-    }
-
-    pub(super) fn older_mut(&mut self, id: LinkId) -> Option<&mut OlderLink> {
-        self.get_mut(id)?.older.as_mut()
     }
 
     /// The large messages whose chunks keep coming.

@@ -206,7 +206,7 @@ fn mark_confirmed(cx: &mut Context, id: MessageId) {
 /// Whether a peer on another node can be expected to confirm a message.
 fn reaches_other_node(cx: &Context, tenant: TenantId) -> bool {
     let Some(ledger) = cx.ledger(tenant) else { return false };
-    cx.links.counting(tenant).any(|peer| {
+    cx.links.of_tenant(tenant).any(|peer| {
         let is_running = ledger.membership().stage_of(peer.link.remote.daemon) == Some(Stage::Running);
         is_running && peer.exchange.is_live() && cx.is_apart(peer.link)
     })

@@ -12,7 +12,7 @@ use super::quiet;
 use super::senders::Senders;
 use super::tree::Trees;
 use crate::gossip::ledger::Slot;
-use crate::gossip::links::{LinkId, LinkSet, PeerVersion};
+use crate::gossip::links::{LinkId, LinkSet};
 use crate::gossip::message::Message;
 use crate::gossip::state::context::Context;
 use crate::gossip::state::outboxes::LinkOutboxes;
@@ -49,9 +49,7 @@ impl Pusher {
         for link in eager.iter() {
             // An own message is pushed even to a peer that has it, because the peer must confirm it.
             let has_it = from.is_some() && peer_has(cx, link, message);
-            // Version 1 is sent the whole log instead.
-            let is_version1 = cx.links.version(link) == Some(PeerVersion::One);
-            if Some(link) == from || has_it || is_version1 {
+            if Some(link) == from || has_it {
                 continue;
             }
             // The heaviest sender leaves room for the others. Peers fetch the rest of its messages at their own pace.
@@ -168,9 +166,8 @@ pub(in crate::gossip) fn push(cx: &mut Context, link: LinkId, message: &Message,
     if let Some(exchange) = cx.links.exchange_mut(link, message.tenant) {
         exchange.in_flight.insert(serial);
     }
-    let is_numbered = cx.links.version(link) == Some(PeerVersion::Counting);
-    for frame in message.frames(is_numbered) {
-        cx.send(link, message.tenant, class, message.source, frame, out);
+    for frame in &message.frames {
+        cx.send(link, message.tenant, class, message.source, frame.clone(), out);
     }
     true
 }

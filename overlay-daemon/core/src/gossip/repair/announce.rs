@@ -67,16 +67,12 @@ fn send_next_record(
     out: &mut impl LinkOutboxes,
 ) -> bool {
     let Some(ledger) = cx.ledgers.get(&tenant) else { return true };
-    let knows_zones = cx.links.get(link).is_some_and(|link| link.remote.knows_zones);
     let Some(exchange) = cx.links.exchange_mut(link, tenant) else { return true };
     let unanswered_sync = exchange.unanswered_sync();
     if exchange.unannounced().is_empty() && unanswered_sync.is_none() {
         return true;
     }
-    let Batch { mut items, is_last } = next_batch(ledger, exchange.unannounced());
-    if !knows_zones {
-        remove_zones(&mut items);
-    }
+    let Batch { items, is_last } = next_batch(ledger, exchange.unannounced());
     // Only the last record answers a Sync, because that answer says that the peer now knows everything.
     let synced = if is_last { unanswered_sync.unwrap_or(0) } else { 0 };
     let record = Record::Table(Table { mesh_age_ms: ledger.mesh_age_ms(now), synced, items });
@@ -92,14 +88,6 @@ fn send_next_record(
         exchange.handle_announced_part(&table.items);
     }
     is_last
-}
-
-fn remove_zones(items: &mut [Item]) {
-    for item in items {
-        if let Item::Row(row) = item {
-            row.excluded_zone = None;
-        }
-    }
 }
 
 /// The items for one record.

@@ -164,7 +164,7 @@ fn send_answer(
     link.quota.spend(answer.bytes);
     link.speed.handle_answer(answer.bytes, now);
 
-    if answer.bytes >= LARGE_ANSWER_BYTES && link.remote.knows_backpressure {
+    if answer.bytes >= LARGE_ANSWER_BYTES {
         // An empty page tells the peer that the answer is coming.
         cx.send_control(id, tenant, &Record::Page(Page { is_last: false, entries: Vec::new() }), out);
     }

@@ -17,7 +17,7 @@ use overlay_protocol::record::{MAX_RANGES, Range, Record};
 use overlay_protocol::time::{Deadline, Millis};
 
 use crate::gossip::ledger::{Ledger, Sequence};
-use crate::gossip::links::{CountingPeer, LinkId, Links};
+use crate::gossip::links::{LinkId, Links, TenantLink};
 use crate::gossip::push::tree::Trees;
 use crate::gossip::state::context::Context;
 use crate::gossip::state::outboxes::LinkOutboxes;
@@ -226,7 +226,7 @@ fn plan_wants(
 /// A peer that has more of an origin than this daemon.
 #[derive(Clone, Copy, Debug)]
 struct Offer<'a> {
-    peer: CountingPeer<'a>,
+    peer: TenantLink<'a>,
     have: u64,
     drawbacks: Drawbacks,
 }
@@ -254,7 +254,7 @@ fn choose_offer<'a>(
 ) -> Option<Offer<'a>> {
     let own_have = ledger.have(origin);
     let mut offers = Vec::new();
-    for peer in links.counting(tenant) {
+    for peer in links.of_tenant(tenant) {
         let Some(count) = peer.exchange.offer(origin) else { continue };
         if count.have > own_have {
             // During the start, every peer has evicted old messages, and nobody misses those.

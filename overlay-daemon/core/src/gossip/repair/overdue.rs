@@ -71,7 +71,7 @@ pub(in crate::gossip) fn review_deadlines(
         for part in serials.chunks(MAX_OVERDUE_SERIALS) {
             let record = Record::Overdue(Overdue { series, serials: part.to_vec() });
             // A link without capacity for this is slow itself, and its peer has deadlines of its own.
-            for link in cx.links.ids_where(|link| link.remote.knows_overdue).iter() {
+            for link in cx.links.ids().iter() {
                 cx.send_control(link, tenant, &record, out);
             }
         }

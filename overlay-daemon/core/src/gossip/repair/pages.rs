@@ -35,7 +35,7 @@ pub(in crate::gossip) fn handle_page(
             PageEntry::Message { label, .. } if refused.contains(&label.serial.origin) => {}
             PageEntry::Message { label, age_ms, record: frame } => {
                 let published_at = now.before(age_ms.into());
-                let provenance = Provenance { link, tenant, label: Some(label), route: Route::Fetched, published_at };
+                let provenance = Provenance { link, tenant, label, route: Route::Fetched, published_at };
                 let handled = match Record::decode(frame.clone()) {
                     Some(record) => pipeline.handle_first_frame(cx, provenance, record, frame, now, out),
                     None => Err(Reason::Protocol),

@@ -15,8 +15,7 @@ use super::outboxes::LinkOutboxes;
 use super::peers::Peers;
 use super::placement::OwnPlacement;
 use crate::gossip::ledger::{Ledger, PeerSnapshot};
-use crate::gossip::links::{Link, LinkId, Links, MessageKey};
-use crate::gossip::message::OLD_MS;
+use crate::gossip::links::{Link, LinkId, Links};
 use crate::outbox::{Source, TrafficClass};
 
 /// Counters for the metrics.
@@ -58,8 +57,6 @@ pub(in crate::gossip) struct Context {
     pub(in crate::gossip) adopted: BTreeMap<TenantId, Vec<Range>>,
     /// When the ledgers next draw their conclusions.
     pub(in crate::gossip) next_review: Deadline,
-    /// When the links to older daemons are next served.
-    pub(in crate::gossip) next_compat_check: Deadline,
     pub(in crate::gossip) stats: GossipStats,
 }
 
@@ -96,7 +93,6 @@ impl Context {
             lost_peers: BTreeMap::new(),
             adopted: BTreeMap::new(),
             next_review,
-            next_compat_check: Deadline::default(),
             stats: GossipStats::default(),
         }
     }
@@ -180,40 +176,5 @@ impl Context {
     pub(in crate::gossip) fn check_quota(&mut self, link: LinkId, now: Millis) -> bool {
         let Some(link) = self.links.get_mut(link) else { return false };
         link.quota.check(self.config.store_bytes, self.log.total_bytes(), now)
-    }
-
-    pub(in crate::gossip) fn spend_quota(&mut self, link: LinkId, bytes: u64) {
-        if let Some(link) = self.links.get_mut(link) {
-            link.quota.spend(bytes);
-        }
-    }
-
-    /// A message from a link had to be dropped. The counts of a peer show that it is still missing, but an older daemon
-    /// has no counts, so it is asked again by the id.
-    pub(in crate::gossip) fn handle_dropped(
-        &mut self,
-        from: Option<LinkId>,
-        key: MessageKey,
-        published_at: Millis,
-        now: Millis,
-    ) {
-        let Some(link) = from else { return };
-        let Some(older) = self.links.older_mut(link) else { return };
-        let due_at = now.after(OLD_MS);
-        older.missing.add(key, published_at, due_at);
-        self.next_compat_check.by(due_at);
-    }
-
-    /// Ends the request to an older daemon for a message. Returns when that daemon said the message was published. None
-    /// if the link was not asked for it.
-    pub(in crate::gossip) fn take_older_request(
-        &mut self,
-        link: LinkId,
-        key: MessageKey,
-        now: Millis,
-    ) -> Option<Millis> {
-        let request = self.links.older_mut(link)?.missing.take_request(key)?;
-        self.next_compat_check.by(now.after(1));
-        Some(request.published_at)
     }
 }

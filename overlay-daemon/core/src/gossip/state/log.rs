@@ -232,11 +232,6 @@ impl Log {
         self.seen.get(id).is_some_and(|seen| seen.delivered.is_none())
     }
 
-    /// Remembers an id under which no message is logged.
-    pub(in crate::gossip) fn remember(&mut self, id: MessageId, now: Millis) {
-        self.add_id(id, Seen { position: 0, delivered: None }, now);
-    }
-
     fn add_id(&mut self, id: MessageId, seen: Seen, now: Millis) {
         self.seen.insert(id, seen, self.limits.dedupe_entries as usize, now);
     }

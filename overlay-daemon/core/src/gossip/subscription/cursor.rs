@@ -22,7 +22,7 @@ use overlay_protocol::record::{Progress, Reached};
 use overlay_protocol::time::Millis;
 
 use super::events::{Events, Step};
-use super::progress::{Present, ProgressReporter, Report, progress_record};
+use super::progress::{ProgressReporter, Report, progress_record};
 use super::selection::{Selection, SentGap};
 use crate::gossip::ledger::{DaemonDoubt, Ledger, MAX_LAG_MS};
 use crate::gossip::links::SyncState;
@@ -148,7 +148,7 @@ impl Cursor {
 
         // The log may have messages that this position does not cover, such as those ahead of a hole. The subscription
         // reads them now. Otherwise it would get these old messages only when it resumes from this position.
-        let log_has_uncovered_messages = ledger.is_counting() && !positions.is_exact();
+        let log_has_uncovered_messages = !positions.is_exact();
         if log_has_uncovered_messages {
             // While it reads them, it skips what its position covers.
             for serial in positions.logged_counts().iter() {
@@ -172,7 +172,6 @@ impl Cursor {
         self.phase = Phase::Behind { unread: 0, is_slow: false };
         self.next_offer = log.end();
 
-        let counts = if ledger.is_counting() { counts } else { None };
         if counts.is_none()
             && let Some(reporter) = &mut self.reporter
         {
@@ -336,11 +335,11 @@ impl Cursor {
         }
         let cause = self.doubt(&cx.log, ledger, now).map(|doubt| doubt.cause);
         if let Some(reporter) = &mut self.reporter {
-            reporter.review(Present { cause, is_counting: ledger.is_counting() }, now);
+            reporter.review(cause, now);
         }
     }
 
-    /// Turns a resumable subscription into the subscription of an older client.
+    /// Turns a resumable subscription into a plain one.
     #[cfg(test)]
     pub(in crate::gossip) fn stop_following(&mut self) {
         self.reporter = None;
@@ -509,9 +508,9 @@ impl Cursor {
     /// Takes what a resumable subscription must be told now.
     fn take_progress(&mut self, cx: &Context, ledger: &Ledger, now: Millis) -> Option<Progress> {
         let doubt = self.doubt(&cx.log, ledger, now);
-        let present = Present { cause: doubt.map(|doubt| doubt.cause), is_counting: ledger.is_counting() };
+        let cause = doubt.map(|doubt| doubt.cause);
         let has_read_log = matches!(self.phase, Phase::Live) && !self.must_filter_backlog(cx, ledger);
-        let report = self.reporter.as_mut()?.take_report(present, has_read_log)?;
+        let report = self.reporter.as_mut()?.take_report(cause, has_read_log)?;
         let reached = match report {
             Report::Position => self.reach_end_of_log(ledger),
             Report::NoCounts => Reached::Uncounted,

@@ -23,15 +23,6 @@ pub(super) enum Report {
     Doubt,
 }
 
-/// The present state of a subscription, to compare with what it was told.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Present {
-    /// Why it is not current.
-    pub(in crate::gossip) cause: Option<Cause>,
-    /// Whether the daemon can give it counts.
-    pub(in crate::gossip) is_counting: bool,
-}
-
 /// What a resumable subscription was last told, and what it is owed.
 #[derive(Debug, Default)]
 pub(super) struct ProgressReporter {
@@ -71,26 +62,26 @@ impl ProgressReporter {
         self.has_events_since_position = true;
     }
 
-    /// Makes the position due if what the subscription was told is stale.
-    pub(in crate::gossip) fn review(&mut self, present: Present, now: Millis) {
+    /// Makes the position due if what the subscription was told is stale. `cause` is why it is not current.
+    pub(in crate::gossip) fn review(&mut self, cause: Option<Cause>, now: Millis) {
         let is_position_old = self.has_events_since_position && now.since(self.position_told_at) >= PROGRESS_MS;
-        let has_changed = self.told_cause != present.cause || self.told_counts != present.is_counting;
+        let has_changed = self.told_cause != cause || !self.told_counts;
         // An unknown origin is given up by a timer, which is checked only when the subscription is read.
-        let awaits_unknown_origin = present.cause == Some(Cause::UnknownPosition);
+        let awaits_unknown_origin = cause == Some(Cause::UnknownPosition);
         if is_position_old || has_changed || awaits_unknown_origin {
             self.request_position();
         }
     }
 
     /// Takes what the subscription must be told now. `has_read_log` says whether the end of the log is its position.
-    pub(super) fn take_report(&mut self, present: Present, has_read_log: bool) -> Option<Report> {
+    pub(super) fn take_report(&mut self, cause: Option<Cause>, has_read_log: bool) -> Option<Report> {
         let is_reset_due = std::mem::take(&mut self.is_reset_due);
         if has_read_log && self.is_position_due {
             self.is_position_due = false;
             Some(Report::Position)
-        } else if is_reset_due || (self.told_counts && !present.is_counting) {
+        } else if is_reset_due {
             Some(Report::NoCounts)
-        } else if self.told_cause != present.cause {
+        } else if self.told_cause != cause {
             Some(Report::Doubt)
         } else {
             None

@@ -244,16 +244,17 @@ fn a_retirement_is_settled_ten_seconds_after_it_came() {
 }
 
 #[test]
-fn a_doubt_keeps_its_beginning_unless_it_was_only_an_older_peer() {
+fn a_doubt_keeps_its_beginning_when_its_cause_changes() {
     let mut test = LedgerTest::new(&[60, 70]);
     test.merge_row(60, Stage::Running, &[OWN, 70]);
     test.merge_row(70, Stage::Running, &[OWN, 60]);
+    // A peer whose row has not come leads to neither of them.
+    let stranger = Contact::Live(Incarnation(80));
     // Each step has the contacts, whether any peer answers, the expected cause, and whether that is news.
     let steps = [
-        ([Contact::Older, Contact::None], true, Cause::OlderPeer, true),
-        ([Contact::Older, Contact::None], true, Cause::OlderPeer, false),
         ([Contact::None; 2], false, Cause::Isolated, true),
-        ([Contact::Older, Contact::None], true, Cause::OlderPeer, true),
+        ([Contact::None; 2], false, Cause::Isolated, false),
+        ([stranger, Contact::None], true, Cause::Partition, true),
     ];
     let mut doubt_ages_ms = Vec::new();
     for (contacts, is_connected, cause, has_news) in steps {
@@ -265,8 +266,8 @@ fn a_doubt_keeps_its_beginning_unless_it_was_only_an_older_peer() {
         assert_eq!(test.ledger.take_news(), has_news);
         doubt_ages_ms.push(test.now.since(test.ledger.doubt().unwrap().since));
     }
-    assert_eq!(doubt_ages_ms, [1_000, 2_000, 1_000, 2_000]);
-    assert_eq!(test.ledger.cut_at(), Some(test.now.before(1_000)));
+    assert_eq!(doubt_ages_ms, [1_000, 2_000, 3_000]);
+    assert_eq!(test.ledger.cut_at(), Some(test.now));
 }
 
 /// A subscription that waits for this review would otherwise stay in doubt until the next tick.
@@ -369,19 +370,6 @@ fn after_a_doubt_a_daemon_is_current_only_with_what_it_has_heard_of_since() {
     test.snapshot.peers = live(&[60, 70]);
     test.review();
     assert_eq!(test.cause(), Some(Cause::Behind));
-}
-
-#[test]
-fn counting_begins_only_when_every_session_after_the_last_older_peer_is_live() {
-    let mut test = LedgerTest::new(&[60, 70]);
-    let origin = Incarnation(70);
-    for (contact, is_counting) in
-        [(Contact::Older, false), (Contact::Open(origin), false), (Contact::Live(origin), true)]
-    {
-        test.set_contact(70, contact);
-        test.run_seconds(6);
-        assert_eq!(test.ledger.is_counting(), is_counting, "{contact:?}");
-    }
 }
 
 #[test]
@@ -495,15 +483,14 @@ fn a_daemon_that_cannot_fetch_the_log_starts_after_thirty_seconds_and_retires_no
 }
 
 #[test]
-fn a_start_needs_the_table_of_a_peer_and_the_log_of_an_older_one() {
+fn a_start_needs_the_table_of_a_peer() {
     let open = Contact::Open(Incarnation(60));
     let live = Contact::Live(Incarnation(60));
-    for (contact, needs_older_history, is_starting) in [(open, false, true), (live, true, true), (live, false, false)] {
+    for (contact, is_starting) in [(open, true), (live, false)] {
         let mut test = LedgerTest::starting(&[60]);
         test.set_contact(60, contact);
-        test.snapshot.needs_older_history = needs_older_history;
         test.run_seconds(10);
-        assert_eq!(test.ledger.is_starting(), is_starting, "{contact:?} {needs_older_history}");
+        assert_eq!(test.ledger.is_starting(), is_starting, "{contact:?}");
     }
 }
 

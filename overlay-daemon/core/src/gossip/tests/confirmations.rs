@@ -11,7 +11,7 @@ use crate::failure_domain::Proximity;
 #[test]
 fn the_ack_for_a_message_of_another_origin_says_nothing_about_the_own_numbers() {
     let mut test = Scripted::new(1);
-    let neighbour = test.connect_at(peer(LINK_B), PeerVersion::Counting, Proximity::SameNode);
+    let neighbour = test.connect_at(peer(LINK_B), Proximity::SameNode);
     test.links.push(neighbour);
     test.sync(LINK_B, peer(LINK_B));
     let rules = PlacementRules { excludes_own_node: true, ..PlacementRules::default() };

@@ -77,9 +77,8 @@ fn a_peer_that_keeps_receiving_holds_a_confirmation_for_30_seconds() {
 }
 
 #[test]
-fn reports_of_lag_expire_and_spare_repetitions_and_older_peers() {
+fn reports_of_lag_expire_and_spare_repetitions() {
     let mut test = Scripted::new(3);
-    test.engine.cx_mut().links.get_mut(test.links[LINK_B]).unwrap().remote.knows_backpressure = true;
     publish(&mut test, &message(1));
 
     let reports = [LINK_A, LINK_C].map(|link| LagReport {
@@ -95,7 +94,6 @@ fn reports_of_lag_expire_and_spare_repetitions_and_older_peers() {
     assert_eq!(bottleneck(&test, 2), Some(Bottleneck::Mesh));
     assert_eq!(bottleneck(&test, 1), None);
     assert!(test.sent(LINK_B).contains(&record));
-    assert!(!test.sent(LINK_C).contains(&record));
 
     test.receive(LINK_B, record).unwrap();
     test.run(1_200);
@@ -148,14 +146,11 @@ fn a_message_that_arrives_after_its_gap_gets_no_new_number() {
 }
 
 #[test]
-fn outrun_peers_congest_the_mesh_at_once_and_are_named_only_to_newer_daemons() {
+fn outrun_peers_congest_the_mesh_at_once_and_are_named() {
     let mut test = Scripted::new(2);
     test.configure(|config| config.store_bytes = 4 << 20);
     let origin = test.engine.cx().daemon;
     for link in [LINK_A, LINK_B] {
-        let remote = &mut test.engine.cx_mut().links.get_mut(test.links[link]).unwrap().remote;
-        remote.knows_backpressure = true;
-        remote.knows_zones = link == LINK_B;
         test.tell(link, vec![Item::Count(Count { origin, ..Count::default() })]);
     }
     let mut chain = Chain::new(1);
@@ -167,7 +162,7 @@ fn outrun_peers_congest_the_mesh_at_once_and_are_named_only_to_newer_daemons() {
         assert_eq!(bottleneck(&test, 9), expected);
     }
     let outrun = |record| if let Record::Lag(reports) = record { Some(reports[0].outrun.len()) } else { None };
-    assert_eq!([LINK_A, LINK_B].map(|link| test.sent(link).into_iter().find_map(outrun)), [Some(0), Some(2)]);
+    assert_eq!([LINK_A, LINK_B].map(|link| test.sent(link).into_iter().find_map(outrun)), [Some(2); 2]);
 
     test.tell(LINK_A, vec![Item::Count(Count { origin, have: 3, ..Count::default() })]);
     test.run(100);
@@ -232,16 +227,15 @@ fn a_burst_that_stays_unconfirmed_shrinks_the_window() {
 }
 
 #[test]
-fn a_push_without_capacity_is_reported_to_peers_that_know_the_record() {
+fn a_push_without_capacity_is_reported() {
     let mut test = Scripted::new(2);
     test.configure(|config| config.store_bytes = 100_000);
-    test.engine.cx_mut().links.get_mut(test.links[LINK_B]).unwrap().remote.knows_backpressure = true;
     let mut chain = Chain::new(1);
     chain.next("missing");
     let second = numbered(label(2).serial, &chain.next(vec![7; 60_000]));
     for link in [LINK_A, LINK_B] {
         test.receive(link, second.clone()).unwrap_err();
-        assert_eq!(test.sent(link).contains(&Record::Dropped(label(2).serial)), link == LINK_B);
+        assert!(test.sent(link).contains(&Record::Dropped(label(2).serial)));
     }
 }
 

@@ -61,7 +61,7 @@ fn g3_a_new_link_inherits_nothing_of_a_closed_one() {
     test.offer(LINK_A, 5);
     test.run(10_000);
     test.engine.handle_link_down(test.links[LINK_A], &mut test.out);
-    assert_eq!(test.connect(peer(7), PeerVersion::Counting), test.links[LINK_A]);
+    assert_eq!(test.connect(peer(7)), test.links[LINK_A]);
     test.run(0);
     test.sync(LINK_A, peer(7));
     test.out.records.clear();
@@ -123,8 +123,8 @@ fn g1_false_chunks_do_not_block_a_message() {
     let mut test = Scripted::new(2);
     let message = Chain::new(1).next(vec![7; 70_000]);
     let false_chunk = |index, len| Record::Chunk(Chunk { hash: message.0.hash, index, bytes: vec![8; len].into() });
-    for record in records_of(&message) {
-        test.receive(LINK_A, records_of(&message).remove(0)).unwrap();
+    for record in misnumbered(&message) {
+        test.receive(LINK_A, misnumbered(&message).remove(0)).unwrap();
         test.receive(LINK_A, false_chunk(0, 65_536)).unwrap();
         assert_eq!(test.receive(LINK_A, false_chunk(1, 4_464)), Err(Reason::Protocol));
         test.receive(LINK_B, record).unwrap();
@@ -136,7 +136,7 @@ fn g1_false_chunks_do_not_block_a_message() {
 #[test]
 fn chunks_survive_reordering_and_loss() {
     let mut test = Scripted::new(1);
-    let [first, second] = [1, 2].map(|n| records_of(&Chain::new(n).next(vec![7; 200_000])));
+    let [first, second] = [1, 2].map(|n| misnumbered(&Chain::new(n).next(vec![7; 200_000])));
     // The first message gets its four chunks out of order. The second never gets its third.
     for (number, records, order) in [(1, first, &[4, 2, 3, 1][..]), (2, second, &[1, 2, 4])] {
         test.receive(LINK_A, Record::Numbered(label(number), records[0].encode())).unwrap();
@@ -157,7 +157,7 @@ fn chunks_survive_reordering_and_loss() {
 fn g1_unfinished_messages_leave_room_for_other_links() {
     let mut test = Scripted::new(4);
     for n in 0..600 {
-        test.receive(1 + n % 3, records_of(&Chain::new(n as u128).next(vec![7; 70_000])).remove(0)).unwrap();
+        test.receive(1 + n % 3, misnumbered(&Chain::new(n as u128).next(vec![7; 70_000])).remove(0)).unwrap();
     }
     assert!((48 * 70_000..49 * 70_000).contains(&test.engine.memory()));
     test.push(LINK_A, &Chain::new(1 << 70).next(vec![9; 70_000]));

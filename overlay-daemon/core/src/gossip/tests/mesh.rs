@@ -53,8 +53,6 @@ pub(super) struct Mesh {
     /// How many daemons were started so far.
     pub(super) processes: u64,
     pub(super) config: Gossip,
-    /// Members whose links speak an earlier version.
-    pub(super) older: BTreeMap<usize, PeerVersion>,
     /// Bytes that each new link carries in a millisecond.
     pub(super) bandwidth: u64,
     /// Records that each member can read in a millisecond.
@@ -93,14 +91,6 @@ impl Mesh {
     }
 
     pub(super) fn with_config(members: u32, seed: u64, config: Gossip) -> Self {
-        Self::build(members, seed, config, BTreeMap::new())
-    }
-
-    pub(super) fn with_older(members: usize, seed: u64, older: BTreeMap<usize, PeerVersion>) -> Self {
-        Self::build(u32::try_from(members).unwrap(), seed, Gossip::defaults(Profile::Micronode), older)
-    }
-
-    pub(super) fn build(members: u32, seed: u64, config: Gossip, older: BTreeMap<usize, PeerVersion>) -> Self {
         let mut mesh = Self {
             members: (0..members).map(|_| None).collect(),
             wires: BTreeMap::new(),
@@ -109,7 +99,6 @@ impl Mesh {
             now: Millis(1_000_000),
             processes: 0,
             config,
-            older,
             bandwidth: u64::MAX,
             speed: usize::MAX,
             paused: BTreeSet::new(),
@@ -186,7 +175,6 @@ impl Mesh {
             return;
         }
         let delay_ms = 1 + self.random.below(5);
-        let version = self.older.get(&a).or(self.older.get(&b)).copied().unwrap_or(PeerVersion::Counting);
         for (own, other, daemon) in [(a, b, of_b), (b, a, of_a)] {
             let bandwidth = self.bandwidth;
             let sent = BTreeMap::new();
@@ -196,13 +184,9 @@ impl Mesh {
             let remote = Remote {
                 daemon,
                 name: Name(other as u64),
-                version,
                 proximity: Proximity::Apart,
                 silence_timeout_ms: u64::MAX,
                 fresh_ms: u64::MAX,
-                knows_overdue: false,
-                knows_backpressure: false,
-                knows_zones: false,
             };
             let link = member.engine.handle_link_up(remote, self.now).unwrap();
             member.links.insert(other, link);

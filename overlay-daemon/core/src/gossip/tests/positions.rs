@@ -270,30 +270,10 @@ fn what_was_heard_of_and_is_not_offered_is_reported() {
     assert_eq!(Subscriber::resuming(&mut test, "*", &[(OWN, 0)]).read(&mut test), ["gap *", "1"]);
 }
 
-#[test]
-fn positions_are_not_counted_beside_an_older_peer() {
-    let mut test = Scripted::new(2);
-    let mut subscriber = Subscriber::from_now(&mut test, "*");
-    for (version, cause) in [(PeerVersion::Three, Some(Cause::OlderPeer)), (PeerVersion::Counting, None)] {
-        test.engine.handle_link_down(test.links[LINK_A], &mut test.out);
-        test.connect(peer(LINK_A), version);
-        test.run(0);
-        if cause.is_none() {
-            test.sync(LINK_A, peer(LINK_A));
-        }
-        test.run(3_000);
-        assert_eq!(test.engine.doubt().map(|doubt| doubt.cause), Some(Cause::OlderPeer), "other parts may still come");
-        test.run(3_000);
-        subscriber.read(&mut test);
-        assert_eq!(subscriber.cause, cause);
-        assert_eq!(subscriber.counts.is_some(), cause.is_none());
-    }
-}
-
 /// Whoever waits for this daemon to be ready before starting its peers waits for seconds, not for ever.
 #[test]
 fn a_daemon_alone_becomes_ready_and_serves_once_it_has_no_peers() {
-    let mut test = Scripted::starting(1, PeerVersion::Counting);
+    let mut test = Scripted::starting(1);
     test.engine.handle_link_down(test.links[LINK_A], &mut test.out);
     test.engine = Engine::new(OWN, Name(1), test.engine.cx().config.clone(), &[TENANT], vec![peer(LINK_A).name], START);
     let mut subscriber = Subscriber::from_now(&mut test, "*");

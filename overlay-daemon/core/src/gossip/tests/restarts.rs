@@ -177,29 +177,6 @@ fn restarts_on_a_starved_machine_lose_nothing() {
     });
 }
 
-/// The first step of an upgrade from version 2 of the records, with a long log that is full.
-#[test]
-#[ignore = "takes long: tests/run cores"]
-fn a_daemon_among_busy_peers_of_version_2_takes_only_recent_history() {
-    let config = Gossip { dedupe_window_ms: 60_000, ..Gossip::defaults(Profile::Micronode) };
-    let older = BTreeMap::from([(0, PeerVersion::Two), (1, PeerVersion::Two)]);
-    let upgraded = 2;
-    let mut mesh = Mesh::build(3, 1, config, older);
-    mesh.settle();
-    let mut publishers = publishers(2, 2);
-    mesh.publish_steadily(&mut publishers, 70_000);
-    mesh.restart(&[upgraded], &mut publishers);
-    mesh.publish_steadily(&mut publishers, 100);
-    assert!(mesh.members[upgraded].as_ref().unwrap().engine.is_starting(mesh.now), "it isn't ready meanwhile");
-    mesh.publish_steadily(&mut publishers, 10_000);
-    mesh.run(2_000);
-    mesh.check_without_loss(1);
-    let engine = &mesh.members[upgraded].as_ref().unwrap().engine;
-    assert_eq!(engine.stats().lost, 0);
-    assert!(!engine.is_starting(mesh.now));
-    assert!((35_000..45_000).contains(&engine.history_ms(mesh.now)), "{}", engine.history_ms(mesh.now));
-}
-
 /// A machine sleeps for longer than it could fetch message by message. Its subscriber gets everything that is left, in
 /// order, and new messages soon.
 #[test]

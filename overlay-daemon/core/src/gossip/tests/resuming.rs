@@ -95,7 +95,7 @@ fn a_subscriber_is_behind_until_the_old_messages_of_a_new_origin_are_fetched() {
 
 #[test]
 fn a_daemon_that_starts_lets_a_subscription_wait() {
-    let mut test = Scripted::starting(2, PeerVersion::Counting);
+    let mut test = Scripted::starting(2);
     let mut subscriber = Subscriber::from_now(&mut test, "*");
     let capacity = 1;
     let mut lookups = 1;

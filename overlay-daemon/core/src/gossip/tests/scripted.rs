@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use overlay_protocol::counts::MAX_COUNT;
 use overlay_protocol::counts::Serial;
 use overlay_protocol::record::{Contact, Count, Item, Label, Page, PageEntry, Range, Row, Table, Trace};
 
@@ -146,19 +147,19 @@ pub(super) struct Scripted {
 
 impl Scripted {
     /// An engine with two tenants, whose links are up and have said nothing.
-    pub(super) fn starting(links: usize, version: PeerVersion) -> Self {
+    pub(super) fn starting(links: usize) -> Self {
         let config = Gossip::defaults(Profile::Micronode);
         let names = (0..links).map(|index| peer(index).name).collect();
         let engine = Engine::new(Incarnation(1), Name(1), config, &[TENANT, OTHER], names, START);
         let mut test = Self { engine, links: Vec::new(), out: RecordedOutbox::default(), now: START };
-        test.links = (0..links).map(|index| test.connect(peer(index), version)).collect();
+        test.links = (0..links).map(|index| test.connect(peer(index))).collect();
         test.run(0);
         test
     }
 
-    /// An engine that is current, with this number of links. Its peers are of a version that counts messages.
+    /// An engine that is current, with this number of links.
     pub(super) fn new(links: usize) -> Self {
-        let mut test = Self::starting(links, PeerVersion::Counting);
+        let mut test = Self::starting(links);
         for index in 0..links {
             test.sync(index, peer(index));
         }
@@ -168,27 +169,12 @@ impl Scripted {
         test
     }
 
-    pub(super) fn connect(&mut self, peer: Peer, version: PeerVersion) -> LinkId {
-        self.connect_at(peer, version, Proximity::Apart)
+    pub(super) fn connect(&mut self, peer: Peer) -> LinkId {
+        self.connect_at(peer, Proximity::Apart)
     }
 
-    pub(super) fn connect_at(
-        &mut self,
-        Peer { origin, name }: Peer,
-        version: PeerVersion,
-        proximity: Proximity,
-    ) -> LinkId {
-        let remote = Remote {
-            daemon: origin,
-            name,
-            version,
-            proximity,
-            silence_timeout_ms: u64::MAX,
-            fresh_ms: u64::MAX,
-            knows_overdue: false,
-            knows_backpressure: false,
-            knows_zones: false,
-        };
+    pub(super) fn connect_at(&mut self, Peer { origin, name }: Peer, proximity: Proximity) -> LinkId {
+        let remote = Remote { daemon: origin, name, proximity, silence_timeout_ms: u64::MAX, fresh_ms: u64::MAX };
         let link = self.engine.handle_link_up(remote, self.now).unwrap();
         for tenant in [TENANT, OTHER] {
             self.engine.handle_tenant_up(link, tenant, self.now);
@@ -224,9 +210,9 @@ impl Scripted {
         self.receive_for(link, TENANT, record)
     }
 
-    /// A link pushes a message without a number, so that the engine counts it.
+    /// A link pushes a message that the engine must [count itself](misnumbered).
     pub(super) fn push(&mut self, link: usize, message: &Published) {
-        for record in records_of(message) {
+        for record in misnumbered(message) {
             let _ = self.receive(link, record);
         }
     }
@@ -306,6 +292,13 @@ impl Scripted {
     pub(super) fn delivered_numbers(&mut self) -> Vec<u64> {
         self.delivered().iter().map(|message| message.envelope.number).collect()
     }
+}
+
+/// The records of a push whose number belongs to the engine's own origin. The engine gives it the next one of those.
+pub(super) fn misnumbered(message: &Published) -> Vec<Record> {
+    let mut records = records_of(message);
+    records[0] = numbered(Serial { origin: Incarnation(1), number: MAX_COUNT }, message);
+    records
 }
 
 /// A part of an answer which says that a message of [`ORIGIN`] is lost.

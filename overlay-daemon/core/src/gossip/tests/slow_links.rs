@@ -18,7 +18,7 @@ fn a_new_link_gives_no_new_time_to_what_an_old_one_has_failed_to_bring() {
     for (old_link_fresh_ms, behind_after_ms) in [(1_000, 400), (7_000, 1_900)] {
         let mut test = Scripted::new(2);
         test.engine.handle_link_down(test.links[LINK_B], &mut test.out);
-        test.links[LINK_B] = test.connect(peer(LINK_B), PeerVersion::Counting);
+        test.links[LINK_B] = test.connect(peer(LINK_B));
         test.run(0);
         let old_link = test.engine.cx_mut().links.get_mut(test.links[LINK_A]).unwrap();
         old_link.freshness = Freshness::new(old_link_fresh_ms, test.now);
@@ -35,9 +35,8 @@ fn a_new_link_gives_no_new_time_to_what_an_old_one_has_failed_to_bring() {
 }
 
 #[test]
-fn overdue_numbers_are_passed_on_once_and_only_to_peers_that_know_the_record() {
+fn overdue_numbers_are_passed_on_once() {
     let mut test = Scripted::new(3);
-    test.engine.cx_mut().links.get_mut(test.links[LINK_B]).unwrap().remote.knows_overdue = true;
     test.offer(LINK_A, 1);
     let overdue = Record::Overdue(Overdue { series: Series::Messages, serials: vec![label(1).serial] });
     for link in [LINK_A, LINK_B] {
@@ -46,7 +45,7 @@ fn overdue_numbers_are_passed_on_once_and_only_to_peers_that_know_the_record() {
         assert_eq!(cause(&test), Some(Cause::Behind));
     }
     let copies = [LINK_B, LINK_C].map(|link| test.sent(link).iter().filter(|record| **record == overdue).count());
-    assert_eq!(copies, [1, 0]);
+    assert_eq!(copies, [1, 1]);
 }
 
 #[test]

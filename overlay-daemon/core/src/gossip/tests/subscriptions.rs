@@ -266,7 +266,7 @@ fn an_isolated_daemon_serves_history_by_time_but_no_position() {
     test.run(100);
     assert_eq!(Subscriber::with(&mut test, history(1_000)).read(&mut test), ["1"]);
     let mut subscriber = Subscriber::resuming(&mut test, "*", &[(OWN, 0)]);
-    test.links[LINK_A] = test.connect(peer(LINK_A), PeerVersion::Counting);
+    test.links[LINK_A] = test.connect(peer(LINK_A));
     test.run(100);
     assert_eq!(subscriber.read(&mut test), NOTHING);
     assert_eq!(subscriber.cause, Some(Cause::Isolated), "no table has come yet");

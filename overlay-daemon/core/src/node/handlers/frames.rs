@@ -11,11 +11,10 @@ use bytes::Bytes;
 use overlay_protocol::control::{DaemonHello, Hello, HelloReply, TOO_OLD};
 use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_protocol::grant::Grant;
-use overlay_protocol::record::version1::Received;
-use overlay_protocol::record::{COUNTS_SINCE, ENVELOPES_SINCE, Record};
+use overlay_protocol::record::Record;
 use overlay_protocol::session::{Event, State};
 use overlay_protocol::status::{Reason, Rejection, Status};
-use overlay_protocol::time::{Millis, Time};
+use overlay_protocol::time::Time;
 use overlay_protocol::values::ClientVersion;
 
 use crate::admission::request_kind::RequestKind;
@@ -231,14 +230,10 @@ impl Node {
         let Some(peer) = self.cx.sessions.get_mut(id).and_then(SessionState::peer_mut) else { return };
         peer.received_bytes += frame.wire_len() as u64;
         let link = peer.link;
-        let version = peer.records;
         self.cx.sessions.gossip_frames.received += 1;
-        // The first byte tells a record of values from one of messages. A peer below the version `COUNTS_SINCE` has no
-        // values.
-        if version >= COUNTS_SINCE && frame.payload.first() == Some(&values::RECORD_KIND) {
+        // The first byte tells a record of values from one of messages.
+        if frame.payload.first() == Some(&values::RECORD_KIND) {
             self.handle_value_record(id, link, &frame, time);
-        } else if version < ENVELOPES_SINCE {
-            self.handle_version1_record(id, link, &frame, time);
         } else {
             self.handle_gossip_record(id, link, &frame, time);
         }
@@ -258,33 +253,14 @@ impl Node {
         self.update_other_memory();
     }
 
-    /// Handles a record from an old peer, by translating it into the current format.
-    fn handle_version1_record(&mut self, id: SessionId, link: LinkId, frame: &Frame, time: Time) {
-        // A record that can't be translated is not an error: version 1 has a PRUNE without a current counterpart.
-        let Some(received) = Received::decode(copy_payload(frame), frame.tenant) else {
-            return self.cx.sessions.count_useless(id, 1);
-        };
-        flow_control::limit_gossip(&mut self.cx, id, received.record(), time.now);
-        let result = self.cx.gossip.handle_version1_record(link, frame.tenant, &received, time, &mut self.cx.sessions);
-        self.finish_gossip(result, time.now);
-    }
-
-    /// Decodes a record in the current format, and passes it to the gossip engine, which spreads messages.
+    /// Decodes a record, and passes it to the gossip engine, which spreads messages.
     fn handle_gossip_record(&mut self, id: SessionId, link: LinkId, frame: &Frame, time: Time) {
-        let payload = copy_payload(frame);
+        // The engine stores messages, and a slice would pin the whole read buffer.
+        let payload = Bytes::copy_from_slice(&frame.payload);
         let Some(record) = Record::decode(payload.clone()) else {
             self.cx.sessions.count_rejection(Reason::Protocol);
             return self.cx.sessions.count_useless(id, 1);
         };
-
-        // A page of the peer's message log can contain messages of other tenants than the stream's. The peer must be
-        // authorized for all of them. Its open gossip stream for a tenant proves that its token covers that tenant.
-        if let Record::LogPage(page) = &record
-            && page.frames.iter().any(|frame| !self.cx.accepts_gossip(id, frame.tenant))
-        {
-            self.cx.sessions.count_rejection(Reason::Auth);
-            return self.cx.sessions.count_useless(id, 1);
-        }
         flow_control::limit_gossip(&mut self.cx, id, Some(&record), time.now);
         // The peer needs a second session for objects. This daemon dialed the first, so it must dial that one too.
         // `enable` makes this daemon keep a transfer session beside each gossip session from now on.
@@ -297,16 +273,11 @@ impl Node {
             return self.handle_gossip_output(time.now);
         }
         let result = self.cx.gossip.handle_record(link, frame.tenant, record, payload, time.now, &mut self.cx.sessions);
-        self.finish_gossip(result, time.now);
-    }
-
-    /// Counts a record that the gossip engine has rejected, and passes the engine's output on.
-    fn finish_gossip(&mut self, result: Result<(), Reason>, now: Millis) {
         // Not counted as useless: an honest peer may pass on a message that is too old.
         if let Err(reason) = result {
             self.cx.sessions.count_rejection(reason);
         }
-        self.handle_gossip_output(now);
+        self.handle_gossip_output(time.now);
     }
 
     /// Registers a session after HELLO. `daemon` is None unless the other end has introduced itself as a daemon.
@@ -327,9 +298,4 @@ impl Node {
             self.streams.objects.set_peers(self.peering.object_peers(&self.cx));
         }
     }
-}
-
-/// Copies a payload for the gossip engine. The engine stores messages, and a slice would pin the whole read buffer.
-fn copy_payload(frame: &Frame) -> Bytes {
-    Bytes::copy_from_slice(&frame.payload)
 }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_protocol::identity::{Incarnation, TenantId};
-use overlay_protocol::record::{MEMBERS_SINCE, MemberInfo, Name, Record, ZONES_SINCE};
+use overlay_protocol::record::{MemberInfo, Name, Record};
 use overlay_protocol::time::{Deadline, Millis};
 
 use crate::gossip::{LinkId, LinkOutboxes};
@@ -35,7 +35,6 @@ struct Stream {
     link: LinkId,
     tenant: TenantId,
     corr_id: u64,
-    knows_zones: bool,
 }
 
 #[derive(Debug, Default)]
@@ -54,7 +53,7 @@ impl Directory {
         self.update_streams(cx);
         for info in infos {
             let author = info.author;
-            let is_outdated = self.get(author).is_some_and(|known| known.supersedes(&info));
+            let is_outdated = self.get(author).is_some_and(|known| known.version > info.version);
             if author == cx.hello.incarnation || is_outdated {
                 continue;
             }
@@ -63,7 +62,7 @@ impl Directory {
                 // The earlier info may describe a healthy daemon.
                 self.entries.remove(&author);
                 self.bytes -= freed;
-            } else if self.get(author).is_none_or(|known| info.supersedes(known)) {
+            } else if self.get(author).is_none_or(|known| info.version > known.version) {
                 self.insert(info, now);
                 self.next_flush.by(now.after(BATCH_MS));
             }
@@ -136,10 +135,10 @@ impl Directory {
 
     fn update_streams(&mut self, cx: &Context) {
         let mut before = std::mem::take(&mut self.unsent);
-        for (session, _, peer) in cx.sessions.peers().filter(|(.., peer)| peer.records >= MEMBERS_SINCE) {
+        for (session, _, peer) in cx.sessions.peers() {
             let first = peer.streams.iter().find(|(tenant, _)| cx.sessions.is_exchanging(peer.link, **tenant));
             let Some((&tenant, &corr_id)) = first else { continue };
-            let stream = Stream { session, link: peer.link, tenant, corr_id, knows_zones: peer.records >= ZONES_SINCE };
+            let stream = Stream { session, link: peer.link, tenant, corr_id };
             let unsent = before.remove(&stream).unwrap_or_else(|| self.entries.keys().copied().collect());
             self.unsent.insert(stream, unsent);
         }
@@ -182,11 +181,7 @@ fn next_batch<'a>(cx: &Context, stream: Stream, unsent: impl Iterator<Item = &'a
         let mut tenants = cx.config.overlay.tenants.iter().filter(|tenant| gossip.has_row(**tenant, info.author));
         if tenants.any(|tenant| cx.sessions.is_exchanging(stream.link, *tenant)) {
             bytes += info.memory();
-            let mut info = info.clone();
-            if !stream.knows_zones {
-                info.zone = None;
-            }
-            infos.push(info);
+            infos.push(info.clone());
         }
         if bytes >= RECORD_BYTES {
             break;

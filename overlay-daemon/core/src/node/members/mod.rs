@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 
 use overlay_protocol::config::PeerIndex;
 use overlay_protocol::identity::Incarnation;
-use overlay_protocol::record::{MEMBERS_SINCE, MemberInfo, PeerInfo};
+use overlay_protocol::record::{MemberInfo, PeerInfo};
 use overlay_protocol::status::Reason;
 use overlay_protocol::time::Millis;
 
@@ -143,11 +143,9 @@ impl Members {
         for (index, peer) in cx.peers.iter() {
             let name = peering.names.of(index, peer);
             let problems = self.monitors.get(&index).map_or(0, |monitor| monitor.problems(now));
-            let tells_its_name = match newest_session(cx, index) {
-                Some((.., session)) => session.records >= MEMBERS_SINCE,
-                // Before the first review, no peer has had the time to connect.
-                None => self.directory.len() == 0 || self.directory.infos().any(|info| info.name == name),
-            };
+            let has_told_its_name = self.directory.infos().any(|info| info.name == name);
+            // Before the first review, no peer has had the time to connect.
+            let tells_its_name = newest_session(cx, index).is_some() || self.directory.len() == 0 || has_told_its_name;
             if problems != 0 || !tells_its_name {
                 peers.push(PeerInfo { name: name.to_owned(), problems });
             }

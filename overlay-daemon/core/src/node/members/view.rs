@@ -111,8 +111,8 @@ impl<'a> Graph<'a> {
         }
         let present: BTreeSet<Name> = self.reachable.values().map(|row| row.name).collect();
         let peers = self.reachable.values().flat_map(|row| self.peers(row));
-        for (name, contact) in peers.filter(|(name, _)| !present.contains(name)) {
-            let status = if contact == Contact::Older { MemberStatus::Unknown } else { MemberStatus::Unreachable };
+        for (name, _) in peers.filter(|(name, _)| !present.contains(name)) {
+            let status = MemberStatus::Unreachable;
             absent.entry(name).or_insert_with(|| Member { name: self.name(name), status, ..Member::default() });
         }
         // A daemon may be missing in one tenant, and reachable in another.
@@ -141,7 +141,7 @@ impl<'a> Graph<'a> {
         row.peers.iter().filter_map(|&(name, contact)| match contact {
             _ if name != UNMET && name != REMOVED => Some((name, contact)),
             Contact::Live(peer) | Contact::Open(peer) => Some((self.reachable.get(&peer)?.name, contact)),
-            Contact::None | Contact::Older => None,
+            Contact::None => None,
         })
     }
 
@@ -149,7 +149,6 @@ impl<'a> Graph<'a> {
         let agrees = |peer: &Row| peer.peers.iter().any(|(_, contact)| *contact == Contact::Live(row.origin));
         match contact {
             _ if !self.reachable.contains_key(&row.origin) => LinkState::Unknown,
-            Contact::Older => LinkState::Unknown,
             Contact::None => LinkState::Down,
             Contact::Live(peer) if self.reachable.get(&peer).is_some_and(agrees) => LinkState::Up,
             Contact::Live(_) | Contact::Open(_) => LinkState::Silent,

@@ -18,7 +18,6 @@ use overlay_protocol::control::{Operation, json, parse};
 use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_protocol::grant::PeerToken;
 use overlay_protocol::identity::{Incarnation, TenantId};
-use overlay_protocol::record::COUNTS_SINCE;
 use overlay_protocol::session::State;
 use overlay_protocol::status::{ErrorBody, Reason, Status};
 use overlay_protocol::time::{Millis, Time};
@@ -48,10 +47,7 @@ fn retry_delay_ms(rejection: &Frame) -> u64 {
 fn tenant_up(cx: &mut Context, id: SessionId, tenant: TenantId, time: Time) {
     let Some(peer) = cx.sessions.get(id).and_then(|state| state.peer()) else { return };
     cx.gossip.handle_tenant_up(peer.link, tenant, time.now);
-    // `COUNTS_SINCE` is also the first version of the records that has values. Older peers exchange none.
-    if peer.records >= COUNTS_SINCE {
-        cx.values.handle_stream_up(peer.link, tenant, time);
-    }
+    cx.values.handle_stream_up(peer.link, tenant, time);
 }
 
 /// Opens and renews the streams. The streams themselves are stored in their sessions.

@@ -15,7 +15,7 @@ use overlay_protocol::control::DaemonHello;
 use overlay_protocol::freshness::{fresh_ms, ping_interval_ms};
 use overlay_protocol::grant::Principal;
 use overlay_protocol::identity::{Incarnation, SpiffeId};
-use overlay_protocol::record::{BACKPRESSURE_SINCE, Name, OVERDUE_SINCE, ZONES_SINCE};
+use overlay_protocol::record::Name;
 use overlay_protocol::session::Role;
 use overlay_protocol::status::Reason;
 use overlay_protocol::time::{Millis, Time};
@@ -26,7 +26,7 @@ use super::peer_names::PeerNames;
 use super::placement::Placement;
 use super::replacements::Replacements;
 use crate::failure_domain::{Exclusions, Proximity};
-use crate::gossip::{MAX_LINKS, PeerVersion, PlacementRules, Remote};
+use crate::gossip::{MAX_LINKS, PlacementRules, Remote};
 use crate::node::model::events::{Output, SessionId};
 use crate::node::model::peer_problem::PeerProblem;
 use crate::node::state::context::Context;
@@ -177,21 +177,10 @@ impl Peering {
         time: Time,
     ) {
         let name = daemon.name.as_str().into();
-        let version = PeerVersion::of(daemon.records);
         let proximity = Proximity::between(&cx.hello, &daemon);
         let silence_timeout_ms = self.silence_timeout_ms(cx, id);
         let fresh_ms = fresh_ms(cx.sessions.get(id).and_then(|state| state.transport));
-        let remote = Remote {
-            daemon: daemon.incarnation,
-            name,
-            version,
-            proximity,
-            silence_timeout_ms,
-            fresh_ms,
-            knows_overdue: daemon.records >= OVERDUE_SINCE,
-            knows_backpressure: daemon.records >= BACKPRESSURE_SINCE,
-            knows_zones: daemon.records >= ZONES_SINCE,
-        };
+        let remote = Remote { daemon: daemon.incarnation, name, proximity, silence_timeout_ms, fresh_ms };
         let link = if self.has_free_link(cx, index) { cx.gossip.handle_link_up(remote, time.now) } else { None };
         let Some(link) = link else { return cx.sessions.close(id, Some(Reason::Quota)) };
 
@@ -207,7 +196,6 @@ impl Peering {
                 name: daemon.name,
                 index: Some(index),
                 link,
-                records: daemon.records,
                 proximity,
                 streams: BTreeMap::new(),
                 renew_at: None,

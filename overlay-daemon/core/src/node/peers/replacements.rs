@@ -8,12 +8,11 @@
 //! 3. At the next tick, it closes the old session. Until then, that one delivers its last pushes and acknowledgements.
 //!
 //! The overlap only delays this daemon's own close. Whatever else ends a session still does, such as an expired
-//! certificate, or a peer of an earlier version, which closes the old session at once.
+//! certificate.
 
 use std::collections::BTreeMap;
 
 use overlay_protocol::freshness::fresh_ms;
-use overlay_protocol::record::COUNTS_SINCE;
 use overlay_protocol::time::Millis;
 
 use crate::gossip::LinkOutboxes;
@@ -65,7 +64,6 @@ impl Replacements {
         let exchanging = cx.sessions.get(old).filter(|state| cx.is_exchanging(old, state));
         if let Some(old_peer) = exchanging.and_then(SessionState::peer)
             && let Some(new_peer) = cx.sessions.get(new).and_then(SessionState::peer)
-            && old_peer.records >= COUNTS_SINCE
         {
             cx.gossip.handle_replacement(old_peer.link, new_peer.link);
             self.0.insert(new, Overlap { old, stage: Stage::Syncing, deadline });

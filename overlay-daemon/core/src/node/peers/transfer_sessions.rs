@@ -20,7 +20,7 @@ use bytes::Bytes;
 use overlay_protocol::control::{Operation, json};
 use overlay_protocol::frame::{AppProto, Frame};
 use overlay_protocol::identity::{Incarnation, TenantId};
-use overlay_protocol::record::{OBJECTS_SINCE, Record};
+use overlay_protocol::record::Record;
 use overlay_protocol::session::Role;
 use overlay_protocol::status::{Rejection, Status};
 
@@ -95,7 +95,7 @@ impl TransferSessions {
     fn request_missing_sessions(&self, cx: &mut Context) {
         let mut missing = Vec::new();
         for (_, state, peer) in cx.sessions.peers() {
-            let needs_session = peer.records >= OBJECTS_SINCE && !self.sessions.contains_key(&peer.incarnation);
+            let needs_session = !self.sessions.contains_key(&peer.incarnation);
             // The gossip stream of any tenant can carry the request. A peer without one waits for a later check.
             if needs_session && let Some(&tenant) = peer.streams.keys().next() {
                 missing.push((state.dialed, peer.link, tenant));

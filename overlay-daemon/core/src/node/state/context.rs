@@ -8,7 +8,6 @@ use overlay_protocol::config::{DaemonConfig, PeerIndex, PeerTable, PeersConfig};
 use overlay_protocol::control::DaemonHello;
 use overlay_protocol::grant::Principal;
 use overlay_protocol::identity::{Incarnation, SpiffeId, TenantId};
-use overlay_protocol::record::LEASES_SINCE;
 use overlay_protocol::time::Millis;
 
 use super::session_state::{SessionKind, SessionState, StreamKind};
@@ -123,8 +122,7 @@ impl Context {
 
     /// Whether a peer has an inbound gossip stream for the tenant, which proves that its token covers the tenant.
     ///
-    /// This stands in for a token where the peer presents none for the tenant: on the transfer session, and for the
-    /// messages of other tenants in a page of its log.
+    /// This stands in for a token where the peer presents none for the tenant: on the transfer session.
     pub(in crate::node) fn accepts_gossip(&self, id: SessionId, tenant: TenantId) -> bool {
         self.sessions.get(id).is_some_and(|state| state.has_inbound_gossip(tenant))
     }
@@ -133,7 +131,6 @@ impl Context {
     pub(in crate::node) fn peer_stream_to(&self, daemon: Incarnation) -> Purpose {
         let session = self.sessions.peers().map(|(.., peer)| peer).find(|peer| peer.incarnation == daemon);
         let proximity = session.map_or(Proximity::Apart, |peer| peer.proximity);
-        let knows_leases = session.is_some_and(|peer| peer.records >= LEASES_SINCE);
-        Purpose::PeerStream { daemon, proximity, knows_leases }
+        Purpose::PeerStream { daemon, proximity }
     }
 }

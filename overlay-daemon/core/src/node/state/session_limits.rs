@@ -55,7 +55,6 @@ impl SessionLimits {
     /// record about values. On false, the caller still handles the record, but pauses reading from the peer.
     pub(in crate::node) fn admit_gossip(&mut self, record: Option<&Record>, now: Millis) -> bool {
         let cost = match record {
-            Some(Record::IHave { messages, .. }) => 1 + messages.len() / IDS_PER_RECORD,
             Some(Record::Want(ranges)) => 1 + ranges.len() / IDS_PER_RECORD,
             Some(Record::Table(table)) => 1 + table.items.len() / IDS_PER_RECORD,
             Some(Record::Members(infos)) => 1 + infos.len() / IDS_PER_RECORD,

@@ -81,8 +81,6 @@ pub(in crate::node) struct PeerSession {
     pub(in crate::node) index: Option<PeerIndex>,
     /// The gossip engine's id for this session.
     pub(in crate::node) link: LinkId,
-    /// The version of the peer's gossip records.
-    pub(in crate::node) records: u16,
     /// Whether the peer shares this daemon's Kubernetes node or zone.
     pub(in crate::node) proximity: Proximity,
     /// For each tenant, the `corr_id` of the outbound gossip stream that is in use. During a renewal, that is the new

@@ -1,9 +1,9 @@
 //! Clients with a valid token, and peers, that use all they may to harm others.
 
-use overlay_protocol::flood::FRAMES_AT_ONCE;
+use overlay_protocol::counts::Serial;
 use overlay_protocol::identity::TopicFilter;
 use overlay_protocol::message::{Envelope, MessageId, Origin, PublisherId};
-use overlay_protocol::record::{LogFrame, LogPage, Next, VERSION};
+use overlay_protocol::record::{Label, Range};
 
 use super::*;
 
@@ -65,38 +65,17 @@ fn peer_sends(sim: &mut Sim, node: usize, record: &Record) {
     sim.client_starts(node, id, frame, None);
 }
 
-/// F6: a record that is dropped before it reaches the gossip engine counts as useless.
-#[test]
-fn f6_a_flood_of_dropped_records_is_throttled() {
-    let record = Record::Prune(Incarnation(7));
-    let foreign = LogFrame { tenant: TenantId(99), logged_ms: 0, published_ms: 0, missed: 0, record: record.encode() };
-    let page = Record::LogPage(LogPage { next: Next::End, history_ms: 0, frames: vec![foreign] });
-    let is_paused = [(1, record), (VERSION, page)].map(|(version, record)| {
-        let mut sim = Sim::new(2);
-        sim.full_mesh();
-        let (id, _) = gossip_in(&sim, 0);
-        sim.nodes[0].cx.sessions.get_mut(id).unwrap().peer_mut().unwrap().records = version;
-        for _ in 0..=FRAMES_AT_ONCE {
-            peer_sends(&mut sim, 0, &record);
-        }
-        sim.run(1);
-        assert_eq!(sim.rejected(0, Reason::Protocol), 0, "the records are well-formed");
-        sim.paused(0, id).is_some()
-    });
-    assert_eq!(is_paused, [true, true]);
-}
-
 /// G3, F6: a peer that floods with well-formed records of any kind is read more and more slowly, but
 /// not closed. A peer that sends as much as its token bucket allows is not slowed.
 #[test]
 #[ignore = "takes long: tests/run cores"]
 fn f6_a_flooding_peer_is_throttled_and_an_honest_one_is_not() {
-    let announce = |n: u64| {
+    let acknowledge = |n: u64| {
         let ids = (0..1_024).map(|id| MessageId(blake3::hash(&[n, id].map(u64::to_be_bytes).concat()).into()));
-        Record::IHave { complete: false, messages: ids.map(|id| (id, 0)).collect() }
+        Record::Ack(ids.collect())
     };
-    let graft = |n: u64| Record::Graft { id: MessageId([n as u8; 32]), chunks: 0 };
-    for flood in [announce as fn(u64) -> Record, graft, |_| Record::Prune(Incarnation(7))] {
+    let want = |n: u64| Record::Want(vec![Range { origin: Incarnation(7), after: n, last: n + 1 }]);
+    for flood in [acknowledge as fn(u64) -> Record, want, |_| Record::Prune(Incarnation(7))] {
         let mut sim = Sim::with(2, |config| config.gossip.burst_frames = 256);
         sim.full_mesh();
         let (id, _) = gossip_in(&sim, 0);
@@ -319,6 +298,8 @@ fn g1_a_flooding_peer_leaves_room_for_local_messages() {
             previous = envelope.id(TenantId(0));
             let origin = Origin { daemon: Incarnation(77), time_ms: 0 };
             let record = Record::Message { origin, envelope: envelope.into(), payload: payload.clone() };
+            let label = Label { serial: Serial { origin: origin.daemon, number }, continues: true };
+            let record = Record::Numbered(label, record.encode());
             let frame = Frame::new(Flags::REQ, AppProto::GOSSIP, TenantId(0), stream, record.encode());
             sim.client_starts(0, flooder, frame, None);
         }

@@ -105,13 +105,6 @@ fn a_daemon_says_that_it_is_not_current() {
 }
 
 #[test]
-fn a_released_daemon_gets_no_new_record() {
-    let mut sim = ring(|sim| sim.nodes[2].cx.hello.records = 6);
-    assert!(sim.member_records.keys().eq(&[0, 1, 3, 4]));
-    assert_eq!(view(&mut sim, 0).members.len(), 5);
-}
-
-#[test]
 fn a_peer_that_has_never_run_is_named_everywhere() {
     let mut sim = ring(|sim| start(sim, 2, "node-2", &[1, 3, 9]));
     assert_eq!(links(&mut sim, LinkState::Down, &[]), ["2>9"]);
@@ -218,15 +211,13 @@ fn only_a_name_that_stays_duplicate_is_a_warning() {
 }
 
 #[test]
-fn zones_are_shown_beyond_a_released_daemon_and_after_a_loss() {
+fn zones_are_shown_even_after_a_loss() {
     let mut sim = ring(|sim| {
-        sim.nodes[1].cx.hello.records = 7;
         sim.nodes[0].set_zone("a".to_owned());
         sim.nodes[2].set_zone("b".to_owned());
     });
     let zones = |view: MeshView| Vec::from_iter(view.members.into_iter().filter_map(|member| member.zone));
     assert_eq!(zones(view(&mut sim, 0)), ["a", "b"]);
-    assert!(zones(view(&mut sim, 1)).is_empty());
     sim.cut(1, 2);
     sim.cut(2, 3);
     sim.run(3_000);

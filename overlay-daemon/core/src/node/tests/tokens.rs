@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
+use overlay_protocol::counts::Serial;
 use overlay_protocol::grant::{Claims, SignedBy, TokenKey};
-use overlay_protocol::record::Chunk;
+use overlay_protocol::record::{Chunk, Label};
 use proptest::prelude::*;
 
 use super::sim::{SIGNED_BY, UNIX_MS};
@@ -317,6 +318,8 @@ fn f10_a_stream_keeps_its_tenant() {
     let clock = sim.clock();
     for (tenant, corr_id) in [(5, corr_id), (5, 999)] {
         let record = Record::Message { origin, envelope: envelope.clone(), payload: payload.clone() }.encode();
+        let label = Label { serial: Serial { origin: origin.daemon, number: 99 }, continues: false };
+        let record = Record::Numbered(label, record).encode();
         let frame = Frame::new(Flags::REQ, AppProto::GOSSIP, TenantId(tenant), corr_id, record);
         sim.nodes[0].handle_frame(peer, frame, None, clock);
     }

@@ -156,19 +156,6 @@ fn one_roll_call_that_misses_an_object_is_not_believed() {
 }
 
 #[test]
-fn nothing_is_reported_while_a_daemon_of_version_0_3_may_have_the_object() {
-    let (mut mesh, name) = with_value(Shape::mesh(5), LIMITS);
-    let keepers = mesh.keepers(name);
-    for keeper in keepers {
-        mesh.older.insert(keeper);
-        mesh.disconnect(keeper);
-        mesh.connect(keeper);
-    }
-    assert_nothing_lost(&mut mesh);
-    assert_eq!(mesh.keepers(name).len(), 2);
-}
-
-#[test]
 fn thousands_of_values_cost_a_few_records_after_a_fault_and_none_otherwise() {
     let (mut mesh, name) = with_value(Shape::mesh(5), LIMITS);
     let calls = Rc::new(Cell::new(0));

@@ -2,9 +2,9 @@
 
 use overlay_protocol::config::ObjectLimits;
 use overlay_protocol::control::Put;
-use overlay_protocol::object::{LEASE_MS, ObjectName, ObjectRecord};
+use overlay_protocol::object::{LEASE_MS, ObjectName};
 
-use super::mesh::{LIMITS, Mesh, Shape, at_once, code, content};
+use super::mesh::{LIMITS, Mesh, Shape, code, content};
 use crate::transfer::{Event, Purpose};
 
 const SIZE: usize = 300_000;
@@ -272,24 +272,4 @@ fn former_objects_are_handed_over_where_there_is_room_and_hold_no_drain_up() {
     mesh.drain(&[0]);
     mesh.run(10);
     assert_eq!(mesh.stats(1).abandoned, 0);
-}
-
-#[test]
-fn a_peer_of_version_0_3_is_sent_no_lease_and_keeps_the_whole_lifetime() {
-    let mut mesh = mesh(2, MEMORY);
-    mesh.older.insert(1);
-    mesh.disconnect(1);
-    mesh.connect(1);
-    mesh.tamper = Some(Box::new(|_, record| {
-        assert_eq!(record.encode(), record.encode_without_lease());
-        assert!(!matches!(record, ObjectRecord::RollCall(..)));
-        // It ignores the kinds that it does not know.
-        if matches!(record, ObjectRecord::Lease(..)) { Vec::new() } else { at_once(record) }
-    }));
-    let names = [1, 2, 3].map(|number| mesh.write(0, SIZE + number));
-    assert_eq!(code(mesh.request(0, Purpose::Claim(names[0]))), 200);
-    for name in names {
-        mesh.delete(name);
-    }
-    assert_eq!(code(mesh.try_upload(1, SIZE + 4)), 429);
 }

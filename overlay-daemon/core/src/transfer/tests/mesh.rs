@@ -142,8 +142,6 @@ pub(super) struct Mesh {
     /// The same for zones.
     pub(super) zones: Vec<usize>,
     excludes_own_zone: bool,
-    /// The members that act as version 0.3 on the peer streams that are opened from now on.
-    pub(super) older: BTreeSet<usize>,
     /// The members whose processes are stopped. Their events wait.
     pub(super) paused: BTreeSet<usize>,
     /// The objects that some member has reported as lost.
@@ -187,7 +185,6 @@ impl Mesh {
             nodes: (0..members as usize).collect(),
             zones: (0..members as usize).collect(),
             excludes_own_zone: false,
-            older: BTreeSet::new(),
             paused: BTreeSet::new(),
             lost: BTreeSet::new(),
             peer_streams: BTreeMap::new(),
@@ -283,10 +280,9 @@ impl Mesh {
         } else {
             Proximity::Apart
         };
-        let knows_leases = !self.older.contains(&member) && !self.older.contains(&peer);
         for (end, other_end) in [(member, peer), (peer, member)] {
             let daemon = self.engines[&other_end].incarnation;
-            self.tell(end, 1, Event::Opened(id, tenant, Purpose::PeerStream { daemon, proximity, knows_leases }));
+            self.tell(end, 1, Event::Opened(id, tenant, Purpose::PeerStream { daemon, proximity }));
         }
     }
 

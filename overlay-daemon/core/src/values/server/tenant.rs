@@ -100,10 +100,9 @@ impl Tenant {
         Ok(())
     }
 
-    /// Checks that the token allows an action. See `explain_missing_right` for the rejection.
+    /// Checks that the token allows an action.
     fn permit(&self, action: Action<'_>, caller: Caller<'_>) -> Result<(), Refusal> {
-        let permission = caller.grant.permit(action, self.id);
-        permission.map_err(|rejection| action.explain(admission::explain_missing_right(&self.replica, rejection)))
+        caller.grant.require(action, self.id)
     }
 
     /// Checks the scope of a write. A scope with a prefix needs the right to write the whole prefix. Otherwise the keys

@@ -30,8 +30,6 @@ use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_protocol::grant::Principal;
 use overlay_protocol::identity::TenantId;
 use overlay_protocol::limits::WRITE_BYTES;
-use overlay_protocol::record::ENVELOPES_SINCE;
-use overlay_protocol::record::version1::to_version1;
 use overlay_protocol::session::Stream;
 use overlay_protocol::status::{Reason, Status};
 use overlay_protocol::time::Millis;
@@ -350,17 +348,7 @@ impl LinkOutboxes for SessionTable {
     }
 
     fn send(&mut self, link: LinkId, tenant: TenantId, class: TrafficClass, source: Source, payload: Bytes) -> bool {
-        let Some((id, entry, corr_id)) = self.link_stream(link, tenant) else { return false };
-        let payload = match entry.state.peer() {
-            Some(peer) if peer.records < ENVELOPES_SINCE => {
-                // The translation needs the mesh's identity, which is the peer's identity without its pod.
-                // This peer reads only version 1 of the records. It doesn't need a record that has no translation, so
-                // such a record counts as sent.
-                let Some(translated) = to_version1(&payload, &peer.identity.without_pod()) else { return true };
-                translated
-            }
-            _ => payload,
-        };
+        let Some((id, _, corr_id)) = self.link_stream(link, tenant) else { return false };
         let frame = Frame::new(Flags::REQ, AppProto::GOSSIP, tenant, corr_id, payload);
         let is_queued = self.push_message(id, class, source, frame);
         self.gossip_frames.sent += u64::from(is_queued);

@@ -45,12 +45,11 @@ fn a_zone_that_is_cut_off_keeps_the_rule_although_its_peers_files_drop_it() {
 }
 
 #[test]
-fn a_rollback_during_a_cut_makes_the_other_zones_doubt() {
+fn a_restart_without_the_rule_during_a_cut_makes_the_other_zones_doubt() {
     let mut site = with_rule();
     site.cut_off(0);
     site.set_rule(false);
     for host in site.daemons_in(0) {
-        site.scene.predating_zones.insert(host);
         site.scene.crash(host, Crash::Process);
     }
     site.scene.start_all();
@@ -70,29 +69,6 @@ fn the_rule_ends_once_all_daemons_have_dropped_it() {
     assert_writable(&mut site, 0);
     site.recover();
     site.finish();
-}
-
-#[test]
-fn a_released_peer_is_told_no_zones_and_hides_none_from_the_others() {
-    let mut world = in_zones(Random::new(SEED), &[2, 2, 1, 1], FANOUT);
-    let released = world.zones.iter().position(|zone| *zone == 3).unwrap();
-    world.predating_zones.insert(released);
-    let mut site = Site::start(world);
-    site.clients.truncate(3);
-    // The rows of the first zone reach the others through the released daemon first.
-    let first = site.daemons_in(0);
-    let others = [site.daemons_in(1), site.daemons_in(2)].concat();
-    site.scene.cut(&first, &others);
-    site.scene.excludes_own_zone = true;
-    for host in site.daemons_outside(3) {
-        site.scene.reload_peers(host);
-    }
-    site.work(1_000);
-    site.scene.heal();
-    site.work(10_000);
-    site.scene.crash_together(&first, Crash::Process);
-    site.work(RECOVERY_MS);
-    site.assert_unharmed_outside(0);
 }
 
 #[test]

@@ -20,8 +20,10 @@ const LARGE_EVERY: u64 = 40;
 enum Operation {
     None,
     Restart,
-    Upgrade,
-    Rollback,
+    /// The daemons restart, and get the rule afterwards.
+    EnableRule,
+    /// The daemons lose the rule, and restart afterwards.
+    DisableRule,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,21 +38,23 @@ enum Fault {
 
 fn draw_site(seed: u64) -> (Site, Operation) {
     let mut random = Random::new(seed);
-    let operation =
-        random.pick(&[Operation::None, Operation::None, Operation::Restart, Operation::Upgrade, Operation::Rollback]);
-    let mut world = if seed.is_multiple_of(LARGE_EVERY) {
+    let operation = random.pick(&[
+        Operation::None,
+        Operation::None,
+        Operation::Restart,
+        Operation::EnableRule,
+        Operation::DisableRule,
+    ]);
+    let world = if seed.is_multiple_of(LARGE_EVERY) {
         let fanout = random.pick(&[FANOUT, 12, 12]);
         in_zones(random, LARGE_LAYOUT, fanout)
     } else {
         let sizes = random.pick(&LAYOUTS);
         in_zones(random, sizes, FANOUT)
     };
-    if operation == Operation::Upgrade {
-        world.predating_zones = world.members().into_iter().collect();
-    }
     let mut site = Site::start(world);
     site.work(2_000);
-    if operation != Operation::Upgrade {
+    if operation != Operation::EnableRule {
         site.set_rule(qualifies(&site.scene));
     }
     site.work(2_000);
@@ -61,12 +65,8 @@ fn draw_site(seed: u64) -> (Site, Operation) {
 fn begin(site: &mut Site, operation: Operation) -> Option<Host> {
     match operation {
         Operation::None => return None,
-        Operation::Restart => {}
-        Operation::Upgrade => site.scene.predating_zones.clear(),
-        Operation::Rollback => {
-            site.set_rule(false);
-            site.scene.predating_zones = site.scene.members().into_iter().collect();
-        }
+        Operation::Restart | Operation::EnableRule => {}
+        Operation::DisableRule => site.set_rule(false),
     }
     let replaced = site.scene.random().index(6);
     for (step, host) in site.scene.members().into_iter().rev().enumerate() {
@@ -81,7 +81,7 @@ fn begin(site: &mut Site, operation: Operation) -> Option<Host> {
         site.scene.await_ready();
         site.work(2_000);
     }
-    if operation == Operation::Upgrade {
+    if operation == Operation::EnableRule {
         site.set_rule(qualifies(&site.scene));
         site.work(2_000);
     }

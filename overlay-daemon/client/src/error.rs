@@ -87,20 +87,6 @@ pub struct Rejection {
     pub retry_after: Option<Duration>,
 }
 
-/// A rejection that needs its own handling, but shares its status code with others.
-///
-/// Released daemons mark these only by their message, which is therefore part of the protocol. No other code in the client
-/// looks at a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SpecialRejection {
-    /// The daemon has stored a write, but no peer has confirmed it in time. The write may still take effect.
-    UnconfirmedWrite,
-    /// The daemon is too old to have this kind of stream, such as objects or values.
-    UnknownProtocol,
-    /// The daemon is too old to know this operation on objects.
-    UnknownOperation,
-}
-
 impl Rejection {
     /// The wait if the daemon allows a retry and does not say when.
     const DEFAULT_WAIT: Duration = Duration::from_secs(1);
@@ -117,17 +103,11 @@ impl Rejection {
         Self { code: frame.code, name: printable(&name), message: printable(&message), retry_after }
     }
 
-    /// Released daemons give these rejections the same codes as others, so only their texts tell them apart.
-    pub(crate) fn special(&self) -> Option<SpecialRejection> {
-        if self.message == UNCONFIRMED.message {
-            Some(SpecialRejection::UnconfirmedWrite)
-        } else if self.message == "app_proto_id is not known" {
-            Some(SpecialRejection::UnknownProtocol)
-        } else if self.message.starts_with("the START's payload is not an") {
-            Some(SpecialRejection::UnknownOperation)
-        } else {
-            None
-        }
+    /// Whether the daemon has stored a write that no peer has confirmed in time. The write may still take effect.
+    ///
+    /// Only its text tells this rejection from other 503s. No other code in the client looks at a message.
+    pub(crate) fn is_unconfirmed_write(&self) -> bool {
+        self.message == UNCONFIRMED.message
     }
 }
 

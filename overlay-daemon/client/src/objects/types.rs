@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use overlay_protocol::control::Put;
 use overlay_protocol::object::{ObjectName, ObjectRecord, Offer};
 
-use crate::error::{Rejection, SessionError, SpecialRejection};
+use crate::error::{Rejection, SessionError};
 
 /// What is known of an object besides its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,16 +106,7 @@ impl From<SessionError> for ObjectError {
         match error {
             SessionError::Rejected(Rejection { code: 404, .. }) => Self::NotFound,
             SessionError::Rejected(Rejection { code: 503, message, .. }) => Self::Unavailable(message),
-            SessionError::Rejected(rejection) => match rejection.special() {
-                Some(SpecialRejection::UnknownProtocol) => {
-                    Self::Unavailable("the daemon has version 0.1, and objects need 0.2".to_owned())
-                }
-                Some(SpecialRejection::UnknownOperation) => {
-                    let message = "this request needs a daemon of version 0.3".to_owned();
-                    Self::Rejected(Rejection { message, ..rejection })
-                }
-                _ => Self::Rejected(rejection),
-            },
+            SessionError::Rejected(rejection) => Self::Rejected(rejection),
             error => Self::Unavailable(error.to_string()),
         }
     }

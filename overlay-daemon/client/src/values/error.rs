@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use overlay_protocol::values::{StaleSession, WriteError};
 
-use crate::error::{Rejection, SessionError, SpecialRejection};
+use crate::error::{Rejection, SessionError};
 use crate::objects::ObjectError;
 
 /// A daemon that asks for a longer wait than this lacks room, and not just quota. The request is not retried then.
@@ -22,8 +22,7 @@ pub enum ValueError {
     /// The daemon rejected the request: 401 or 403 for its token, 413 or 429 if there is no room.
     #[error("{0}")]
     Rejected(Rejection),
-    /// No daemon could answer in time. A write has had no effect, except that a daemon of version 0.3 may have set some keys
-    /// of a fill.
+    /// No daemon could answer in time. A write has had no effect.
     #[error("{0}")]
     Unavailable(String),
     /// A write was not confirmed in time, and may still take effect.
@@ -67,9 +66,6 @@ impl From<SessionError> for ValueError {
         match error {
             SessionError::Rejected(Rejection { code: 503, message, .. }) => Self::Unavailable(message),
             SessionError::Rejected(Rejection { code: 409, message, .. }) => Self::Outdated(message),
-            SessionError::Rejected(rejection) if rejection.special() == Some(SpecialRejection::UnknownProtocol) => {
-                Self::Unavailable("values need version 0.3 in every daemon, and this one is older".to_owned())
-            }
             SessionError::Rejected(rejection) => Self::Rejected(rejection),
             error => Self::Unavailable(error.to_string()),
         }
@@ -78,10 +74,7 @@ impl From<SessionError> for ValueError {
 
 impl From<WriteError> for ValueError {
     fn from(error: WriteError) -> Self {
-        match error {
-            WriteError::OlderDaemon => Self::Unavailable(error.to_string()),
-            WriteError::TooOld | WriteError::Malformed => Self::Unconfirmed(error.to_string()),
-        }
+        Self::Unconfirmed(error.to_string())
     }
 }
 

@@ -10,7 +10,6 @@ use overlay_protocol::control::json;
 use overlay_protocol::counts::Cause;
 use overlay_protocol::frame::Flags;
 use overlay_protocol::identity::{Incarnation, Topic, TopicFilter};
-use overlay_protocol::record::COMMITS_SINCE;
 use overlay_protocol::time::Time;
 use overlay_protocol::values::{
     self, Drafts, Entry, Request, Scope, Update, Version, View, Write, WriteError, WriteId,
@@ -22,7 +21,7 @@ use super::handle::Values;
 use super::request::{self, Exchange};
 use super::request_stream::{RequestSession, RequestStream};
 use super::set::ValueSet;
-use crate::error::{SessionError, SpecialRejection};
+use crate::error::SessionError;
 use crate::timeouts;
 
 impl Values {
@@ -38,7 +37,7 @@ impl Values {
     }
 
     /// Asks a daemon for the version of a later write of one key.
-    pub(super) async fn request_key_version(&self, key: &Topic) -> Result<Option<Version>, ValueError> {
+    pub(super) async fn request_key_version(&self, key: &Topic) -> Result<Version, ValueError> {
         request::send(self, KeyVersionExchange { key }, Instant::now()).await
     }
 
@@ -116,9 +115,6 @@ impl Exchange for VersionExchange<'_> {
     type Answer = Version;
 
     async fn run(&mut self, values: &Values, session: &mut RequestSession) -> Result<Version, ValueError> {
-        if session.records() < COMMITS_SINCE {
-            return Err(WriteError::OlderDaemon.into());
-        }
         let request = values.with_view(|view, time| values::begin(self.prefix, view, time));
         let payload = values.ask(session, &request, timeouts::SILENCE).await?;
         let version = values.with_view(|view, time| values::handle_begun(self.prefix, &payload, view, time));
@@ -132,17 +128,14 @@ struct KeyVersionExchange<'a> {
 }
 
 impl Exchange for KeyVersionExchange<'_> {
-    type Answer = Option<Version>;
+    type Answer = Version;
 
-    async fn run(&mut self, values: &Values, session: &mut RequestSession) -> Result<Option<Version>, ValueError> {
-        if session.records() < COMMITS_SINCE {
-            return Ok(None);
-        }
+    async fn run(&mut self, values: &Values, session: &mut RequestSession) -> Result<Version, ValueError> {
         let mut set = ValueSet::default();
         set.insert(self.key, "", &[])?;
         // The first commit of an idempotent write only asks for a clock.
         let mut write = Write::new(WriteId::Idempotent(fastrand::u64(..)), Scope::Keys, set.drafts(), None);
-        let request = write.start(session.records())?;
+        let request = write.start();
         let mut stream = values.open_stream(session, &request).await?;
         let question = values.with_view(|view, time| write.commit(view, time));
         for frame in write.batches().chain([question]) {
@@ -152,7 +145,7 @@ impl Exchange for KeyVersionExchange<'_> {
         stream.close().await?;
 
         let version = values.with_view(|view, time| values::handle_begun(&self.key.into(), &offer.payload, view, time));
-        Ok(Some(version.ok_or(MALFORMED)?))
+        Ok(version.ok_or(MALFORMED)?)
     }
 }
 
@@ -174,9 +167,7 @@ enum WriteFailure {
 impl From<SessionError> for WriteFailure {
     fn from(error: SessionError) -> Self {
         match &error {
-            SessionError::Rejected(rejection) if rejection.special() != Some(SpecialRejection::UnconfirmedWrite) => {
-                Self::Rejected(error)
-            }
+            SessionError::Rejected(rejection) if !rejection.is_unconfirmed_write() => Self::Rejected(error),
             _ => Self::Inconclusive(error),
         }
     }
@@ -192,7 +183,7 @@ impl Exchange for WriteExchange<'_> {
     type Answer = Option<Entry>;
 
     async fn run(&mut self, values: &Values, session: &mut RequestSession) -> Result<Option<Entry>, ValueError> {
-        let request = self.write.start(session.records())?;
+        let request = self.write.start();
         let mut stream = values.open_stream(session, &request).await?;
         match self.send_and_commit(values, &mut stream).await {
             Ok(first_entry) => Ok(first_entry),
@@ -228,11 +219,9 @@ impl WriteExchange<'_> {
                 let accepted = values.with_view(|view, time| self.write.handle_accepted(&answer.payload, view, time));
                 return Ok(accepted?);
             }
-            // The daemon may offer another version, with which the write is then committed again.
-            let next_commit = values.with_view(|view, time| self.write.handle_answer(&answer.payload, view, time))?;
-            if let Some(commit) = next_commit {
-                stream.send(commit).await?;
-            }
+            // The daemon offers another version, with which the write is then committed again.
+            let commit = values.with_view(|view, time| self.write.handle_offer(&answer.payload, view, time))?;
+            stream.send(commit).await?;
         }
     }
 

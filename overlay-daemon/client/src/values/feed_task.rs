@@ -18,7 +18,6 @@ use overlay_protocol::control::json;
 use overlay_protocol::flood::FRAMES_PER_SECOND;
 use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_protocol::identity::Incarnation;
-use overlay_protocol::record::COMMITS_SINCE;
 use overlay_protocol::time::{TICK_MS, Time};
 use overlay_protocol::token_bucket::TokenBucket;
 use overlay_protocol::values::{KeyChange, MOVE_MS, Mirror, Mode, Step, Update};
@@ -265,8 +264,6 @@ impl FeedTask {
     fn open_stream(&self, mut session: AnySession, mode: Mode) -> Result<Stream, ValueError> {
         let token = TokenSnapshot::take(&self.token)?;
         let claims = if self.is_copy { token.claims() } else { None };
-        // A daemon before version 0.4 can't change the keys of a stream.
-        let mode = if session.records() < COMMITS_SINCE { Mode::Fixed } else { mode };
         let request = self.with_mirror(|mirror, time| {
             if let Some(claims) = &claims {
                 mirror.handle_rights(&claims.values.read);
@@ -278,10 +275,7 @@ impl FeedTask {
         let id = session.start_encoded(AppProto::VALUES, self.id.tenant, &token.bytes, json(&request))?;
         let key_change_limit = TokenBucket::new(KEY_CHANGES_PER_SECOND, KEY_CHANGES_PER_SECOND, self.cache.time().now);
         let writes = WriteRelay::new(&session);
-        // The feed may leave during a write. With a daemon older than version 0.4, that write can't be repeated.
-        if session.records() >= COMMITS_SINCE {
-            self.cache.sessions.share(writes.shared_session());
-        }
+        self.cache.sessions.share(writes.shared_session());
         Ok(Stream { session, id, token, is_accepted: false, key_change_limit, writes })
     }
 

@@ -34,14 +34,6 @@ impl RequestSession {
         }
     }
 
-    /// The version of the daemon's records.
-    pub(super) fn records(&self) -> u16 {
-        match self {
-            Self::Own(session) => session.records(),
-            Self::Borrowed(borrowed) => borrowed.session.records,
-        }
-    }
-
     pub(super) async fn start(
         &mut self,
         tenant: TenantId,

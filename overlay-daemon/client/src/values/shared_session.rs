@@ -27,7 +27,6 @@ pub(super) enum Command {
 #[derive(Clone)]
 pub(super) struct SharedSession {
     pub(super) daemon: Option<Incarnation>,
-    pub(super) records: u16,
     commands: mpsc::Sender<Command>,
     /// It has one permit.
     turn: Arc<Semaphore>,
@@ -90,7 +89,7 @@ impl WriteRelay {
     pub(super) fn new(session: &AnySession) -> Self {
         let (sender, commands) = mpsc::channel(QUEUED_FRAMES);
         let turn = Arc::new(Semaphore::new(1));
-        let shared = SharedSession { daemon: session.daemon(), records: session.records(), commands: sender, turn };
+        let shared = SharedSession { daemon: session.daemon(), commands: sender, turn };
         Self { shared, commands, write: None }
     }
 

@@ -123,8 +123,7 @@ impl Values {
     /// better served by [`Self::replace`].
     ///
     /// # Errors
-    /// As [`Self::set`]. Unless the error is [`ValueError::Unconfirmed`], or the daemon is of version 0.3, nothing has
-    /// changed.
+    /// As [`Self::set`]. Unless the error is [`ValueError::Unconfirmed`], nothing has changed.
     pub async fn fill(
         &self,
         values: impl IntoIterator<Item = (Topic, impl AsRef<[u8]>)>,
@@ -174,7 +173,7 @@ impl Values {
     /// ```
     ///
     /// # Errors
-    /// The token doesn't allow writing the whole prefix, no daemon is available, or one is older than version 0.4.
+    /// The token doesn't allow writing the whole prefix, or no daemon is available.
     pub async fn begin_replace(&self, prefix: &TopicFilter) -> Result<Version, ValueError> {
         check_prefix(prefix)?;
         self.request_version(prefix).await
@@ -199,9 +198,9 @@ impl Values {
         self.write_with_version(prefix, version, set, options).await
     }
 
-    /// Like [`Self::begin_replace`], for one key. A daemon of version 0.3 gives none. Any version may change this.
+    /// Like [`Self::begin_replace`], for one key. Any version may change this.
     #[doc(hidden)]
-    pub async fn begin_set(&self, key: &Topic) -> Result<Option<Version>, ValueError> {
+    pub async fn begin_set(&self, key: &Topic) -> Result<Version, ValueError> {
         self.request_key_version(key).await
     }
 

@@ -159,7 +159,7 @@ impl Source {
 /// The version with which a sync writes.
 pub(crate) struct TakenVersion {
     /// None if the daemon is too old to give one beforehand.
-    version: Option<Version>,
+    version: Version,
     at: Instant,
 }
 
@@ -170,7 +170,7 @@ impl Destination for Source {
     async fn take_version(&self) -> Result<TakenVersion, ValueError> {
         let version = match self.keys.topic() {
             Some(key) => self.values.begin_set(&key).await?,
-            None => Some(self.values.begin_replace(&self.keys).await?),
+            None => self.values.begin_replace(&self.keys).await?,
         };
         Ok(TakenVersion { version, at: Instant::now() })
     }
@@ -188,10 +188,9 @@ impl Destination for Source {
             let lifetime = if key.is_some() { lifetime_from_version(ttl, taken.at.elapsed()) } else { ttl };
             options = options.with_ttl(lifetime);
         }
-        match (taken.version, key) {
-            (Some(version), Some(key)) => self.values.finish_set(&key, version, &set, options).await?,
-            (Some(version), None) => self.values.replace(&self.keys, version, &set, options).await?,
-            (None, _) => self.values.set_all(&set, None, options).await?,
+        match key {
+            Some(key) => self.values.finish_set(&key, taken.version, &set, options).await?,
+            None => self.values.replace(&self.keys, taken.version, &set, options).await?,
         }
         Ok(Synced { keys: self.keys.clone(), content, files, uploaded_bytes })
     }

@@ -133,8 +133,8 @@ impl TargetWriter {
     async fn write(&self, draft: Option<&Draft>) -> Result<(), TargetError> {
         let Some(draft) = draft else { return Ok(()) };
         // The mesh orders writes by a version. Get that version before asking the API server, so that a delayed write
-        // loses to the next write. So without a version, nothing is written.
-        let Some(write_version) = self.values.begin_set(&self.target_key).await? else { return Ok(()) };
+        // loses to the next write.
+        let write_version = self.values.begin_set(&self.target_key).await?;
         let metadata = self.api.get_metadata(&self.feed.name).await?.metadata;
         if self.feed.stamp(&metadata).as_ref() != Some(&draft.stamp) {
             return Err(TargetError::Outdated);

@@ -1,14 +1,23 @@
 //! Writes of values whose session ends before their answer.
 
+use overlay_protocol::values::records::write_record::{Commit, Intent, Offer};
+
 use super::*;
 use crate::values::{SetOptions, ValueError};
 
 /// Receives a write, and ends its session. Returns its request.
 async fn interrupt(test: &Test) -> bytes::Bytes {
     let mut daemon = ScriptedDaemon::new(test.listener.accept().await.unwrap().0);
-    daemon.answer_hello_with(4, 4).await;
+    daemon.answer_hello(4).await;
     let start = daemon.receive().await.unwrap();
-    while !daemon.receive().await.unwrap().payload.is_empty() {}
+    let mut commit = None;
+    // A first commit may only ask for a clock, and then has no effect.
+    while commit.is_none_or(|commit: Commit| commit.intent == Intent::Ask) {
+        if commit.is_some() {
+            daemon.send(&Frame::response(&start, 206, false, Offer { clock: 1 << 16, now_ms: 1 }.encode())).await;
+        }
+        commit = Commit::decode(&daemon.receive().await.unwrap().payload);
+    }
     start.payload
 }
 

@@ -3,9 +3,7 @@
 //! The node applies quotas and the memory budget, and the engine produces the answers. A read or a watch consists of
 //! its START alone. On two kinds of streams, the client sends further frames:
 //!
-//! - A *write* sends batches of entries, and then a closing frame. It has two forms. After `Request::Commit`, all
-//!   batches are stored together, at the closing frame. After the older `Request::Write`, which clients of version
-//!   0.3 send, each batch is stored when it arrives.
+//! - A *write* sends batches of entries, and then a commit, at which all of them are stored together.
 //! - A *copy* keeps values up to date in the client's memory. Each frame adds keys to the copy or removes keys.
 
 use overlay_protocol::frame::Frame;
@@ -45,7 +43,7 @@ impl Node {
         if matches!(request, Request::Read { .. }) {
             admission::admit_answer(&self.cx, id)?;
         }
-        let is_write = matches!(request, Request::Write { .. } | Request::Commit { .. });
+        let is_write = matches!(request, Request::Commit { .. });
         // The size of the request and the number of watched keys give an estimate of the stream's memory.
         let watched = if let Request::Watch { keys } = &request { keys.len() } else { 0 };
         let kind = StreamKind::Values { request_bytes: start.payload.len(), watched };
@@ -75,9 +73,7 @@ impl Node {
 
     /// Admits the next frame of a write, and passes it to the engine.
     fn continue_write(&mut self, id: SessionId, frame: &Frame, arrival: Arrival) -> Result<(), Rejection> {
-        // A daemon that is shutting down accepts no further batch or commit. The exception is the empty frame with
-        // which a client of version 0.3 ends a write: its entries are stored by then, so it is too late to refuse.
-        if self.cx.is_draining && !frame.payload.is_empty() {
+        if self.cx.is_draining {
             return Err(STOPPING);
         }
 

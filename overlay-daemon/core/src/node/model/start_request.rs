@@ -18,14 +18,13 @@ use crate::transfer::Purpose;
 
 /// The payload is an operation, but not one of the frame's protocol, which the wire format calls `app_proto_id`.
 const NO_SUCH_OPERATION: Rejection = Rejection::new(Status::BadRequest, "this app_proto_id has no such operation");
-/// The payload is malformed, too large, or an unknown operation. Clients recognise a daemon that is too old for them by
-/// the beginning of this text, so that beginning must not change.
+/// The payload is malformed, too large, or an unknown operation.
 const NO_OPERATION: Rejection = Rejection::new(
     Status::BadRequest,
     "the START's payload is not an operation within the limits: 16 KiB, 256 members, and 64 topics of a subscription",
 );
 const NO_VALUE_REQUEST: Rejection =
-    Rejection::new(Status::BadRequest, "the START is no read, watch or write of values, or it has END");
+    Rejection::new(Status::BadRequest, "the START is no read, watch, copy, commit or begin, or it has END");
 
 /// An operation that is valid for the protocol of its START.
 #[derive(Debug)]
@@ -144,16 +143,14 @@ fn object_kind(purpose: &Purpose) -> RequestKind {
 /// Classifies a request for values. The START of a write of single keys does not show whether it sets or deletes them,
 /// so that write stays unclassified until its first batch of entries arrives.
 fn value_kind(request: &values::Request) -> RequestKind {
-    use values::Request::{Begin, Commit, Copy, Read, Watch, Write};
+    use values::Request::{Begin, Commit, Copy, Read, Watch};
     match request {
         Read { .. } => RequestKind::ValueRead,
         Watch { .. } | Copy => RequestKind::ValueWatch,
-        Commit { scope: Scope::Keys, .. } | Write { complete: None, .. } => RequestKind::UnclassifiedWrite,
+        Commit { scope: Scope::Keys, .. } => RequestKind::UnclassifiedWrite,
         Commit { scope: Scope::Delete(_), .. } => RequestKind::ValueDelete,
         // A complete write and a replace both supply all the keys under a prefix, so the START already shows that they
         // store values. `Begin` is the first step of a replace, in which the client gets the timestamp for that write.
-        Commit { scope: Scope::Complete(_) | Scope::Replace(_), .. }
-        | Write { complete: Some(_), .. }
-        | Begin { .. } => RequestKind::ValueWrite,
+        Commit { scope: Scope::Complete(_) | Scope::Replace(_), .. } | Begin { .. } => RequestKind::ValueWrite,
     }
 }

@@ -3,14 +3,13 @@
 use overlay_protocol::control::Put;
 use overlay_protocol::object::{ObjectName, ObjectRecord, PIECE_BYTES, WINDOW_PIECES};
 use overlay_protocol::values;
+use overlay_protocol::values::records::write_record::{Commit, Intent};
 use overlay_protocol::values::{Batch, Entry, Kind};
 
 use super::*;
 
 const MIB: u64 = 1 << 20;
 const REPORT: &str = ".overlay/reports/app/pod";
-/// The frame that ends a write of version 0.3.
-const END_OF_WRITE: Bytes = Bytes::new();
 
 /// A client of the first daemon, with one stream.
 #[derive(Clone, Copy)]
@@ -40,6 +39,12 @@ impl Client {
         sim.run(5);
     }
 
+    /// Ends a write, with the present time as its clock.
+    fn commit(self, sim: &mut Sim) {
+        let clock = values::Version::clock_at(sim.clock().unix_ms);
+        self.send(sim, Commit { intent: Intent::Insist, clock }.encode());
+    }
+
     /// The code with which its stream has ended.
     fn result(self, sim: &Sim) -> Option<u16> {
         let frames = sim.client_frames(0, self.session);
@@ -58,14 +63,18 @@ fn batch(kind: Kind, key: &str, content: &[u8]) -> Bytes {
 }
 
 fn begin_write(sim: &mut Sim, first_batch: Bytes) -> Client {
-    let client = Client::open(sim, AppProto::VALUES, json(&values::Request::Write { id: 1, complete: None }));
+    let client = Client::open(
+        sim,
+        AppProto::VALUES,
+        json(&values::Request::Commit { id: 1, scope: values::Scope::Keys, receipt: false }),
+    );
     client.send(sim, first_batch);
     client
 }
 
 fn write(sim: &mut Sim, kind: Kind, key: &str) -> Client {
     let client = begin_write(sim, batch(kind, key, b""));
-    client.send(sim, END_OF_WRITE);
+    client.commit(sim);
     client
 }
 
@@ -168,7 +177,7 @@ fn a_slow_write_gives_its_slot_back_and_is_not_refused_later() {
     begin_write(&mut sim, batch(Kind::Bytes, "takes the slot", b""));
     sim.nodes[0].handle_readiness(ReadinessReport::default(), Shedding::ForLoad);
     slow.send(&mut sim, batch(Kind::Bytes, "b", b""));
-    slow.send(&mut sim, END_OF_WRITE);
+    slow.commit(&mut sim);
     assert_eq!(slow.result(&sim), Some(200));
 }
 

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, VecDeque};
 use overlay_protocol::control::{json, parse};
 use overlay_protocol::frame::{AppProto, Frame};
 use overlay_protocol::identity::TopicFilter;
-use overlay_protocol::record::VERSION;
 use overlay_protocol::status::ErrorBody;
 use overlay_protocol::values;
 use overlay_protocol::values::{Answer, Entry, Mode, Request, UNCONFIRMED, Update, Version, WriteError};
@@ -32,8 +31,6 @@ pub(in crate::simulator) struct JobRunner {
     read_versions: BTreeMap<String, Version>,
     /// What a source reads when it has the version for a replace. With None, it uses the drafts of its job.
     pub(in crate::simulator) input: Option<Vec<Entry>>,
-    /// The version of the records with which it writes.
-    pub(in crate::simulator) records: u16,
     pub(in crate::simulator) last_outcome: Option<Outcome>,
     /// The answer to the last read.
     pub(in crate::simulator) last_answer: Option<Answer>,
@@ -50,7 +47,6 @@ impl JobRunner {
             call: None,
             read_versions: BTreeMap::new(),
             input: None,
-            records: VERSION,
             last_outcome: None,
             last_answer: None,
             copied_reads: 0,
@@ -125,7 +121,7 @@ impl JobRunner {
         let time = app.time(network);
         let mut sent_bytes = 0;
         if let Some(write) = &mut call.write {
-            let request = write.start(self.records).unwrap();
+            let request = write.start();
             self.connection.start(json(&request), network);
             for batch in write.batches() {
                 sent_bytes += batch.len() as u64;
@@ -158,15 +154,14 @@ impl JobRunner {
         }
     }
 
-    /// Handles an answer to a write that is not its last: the offer of a clock, or the stamps of version 0.3.
+    /// Handles an answer to a write that is not its last, which is the offer of a clock.
     fn handle_interim_answer(&mut self, payload: &[u8], app: &mut App, network: &mut Network) {
         let Some(call) = &mut self.call else { return };
         let Some(write) = &mut call.write else { return };
         call.abandon_at = Some(network.now + ANSWER_TIMEOUT_MS);
         let time = app.time(network);
-        match write.handle_answer(payload, &mut app.view, time) {
-            Ok(Some(commit)) => self.connection.send(commit, network),
-            Ok(None) => {}
+        match write.handle_offer(payload, &mut app.view, time) {
+            Ok(commit) => self.connection.send(commit, network),
             Err(error) => {
                 assert_eq!(error, WriteError::TooOld);
                 self.connection.leave(network);

@@ -3,7 +3,6 @@
 
 use overlay_protocol::config::Values;
 use overlay_protocol::grant::REPORT_PREFIX;
-use overlay_protocol::record::COMMITS_SINCE;
 use overlay_protocol::values::{Entry, Kind};
 
 use super::scene::{PAST_PROMISE_MS, Scene, Shape, deletion, draft, drafts};
@@ -44,16 +43,6 @@ fn expired_keys_make_way_in_meshes_of_any_shape() {
         assert_eq!(scene.assert_converged().len(), 1);
         assert!(scene.all_stats().all(|stats| stats.returned == 0));
     }
-}
-
-#[test]
-fn a_client_of_the_last_release_gets_room_too() {
-    let mut scene = Scene::mesh_with(3, limits());
-    let writer = scene.watcher("sessions/*", 0);
-    scene.client_mut(writer).jobs.records = COMMITS_SINCE - 1;
-    churn(&mut scene, writer, "sessions/");
-    scene.fill(writer, 0..30);
-    assert_eq!(scene.assert_converged().len(), 30);
 }
 
 #[test]

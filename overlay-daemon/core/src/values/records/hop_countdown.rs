@@ -4,12 +4,8 @@
 //! like the time to live of an IP packet. It is 32 at the daemon that sees the condition, 31 at its peers, and so on.
 //! When the condition ends, each daemon has only its peers' numbers minus one, so all numbers count down to 0.
 //!
-//! The records that peers send each other carry one such number for each of two conditions:
-//!
-//! - `backlog`: written values are queued at some link between daemons. No daemon then gives up a missing write as
-//!   lost, since the write may be in that queue.
-//! - `older_daemon`: the mesh has a daemon of version 0.3. That version takes no part in a purge, on which all daemons
-//!   must agree.
+//! The condition is a *backlog*: written values are queued at some link between daemons. No daemon then gives up a
+//! missing write as lost, since the write may be in that queue.
 
 /// No two daemons are more hops apart than this. The planned topology has about ten hops with a thousand daemons.
 const MAX_HOPS: u8 = 32;

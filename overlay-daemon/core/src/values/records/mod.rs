@@ -4,7 +4,7 @@
 //!
 //! | Module | Subject |
 //! | --- | --- |
-//! | `hop_countdown` | A field of peer records: a mesh-wide flag, such as "some daemon has version 0.3" |
+//! | `hop_countdown` | A field of peer records: a mesh-wide flag, such as "writes are queued at some link" |
 //! | `offer` | A part of peer records: entries without their content, and which of them a daemon wants |
 //! | `peer_record` | The records between two daemons |
 

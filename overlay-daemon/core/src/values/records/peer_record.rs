@@ -28,6 +28,8 @@ const COMPARE: u8 = 1;
 const ENTRIES: u8 = 2;
 const ACK: u8 = 3;
 const WANT: u8 = 4;
+/// The byte after the purge in [`Entries`]. With another value, a peer of version 0.11 would refuse every replace.
+const RESERVED: u8 = 0;
 
 /// A decoded record. Its second byte says which variant it is, and its third byte has flags.
 #[derive(Debug, PartialEq, Eq)]
@@ -50,10 +52,6 @@ pub(crate) struct Hello {
     pub(crate) unix_ms: u64,
     /// The sender has no entries. An empty receiver then sends its comparison without waiting for the sender's.
     pub(crate) is_empty: bool,
-    /// The sender understands `Entries::notes` and [`Extension`], as daemons do from version 0.4 on.
-    pub(crate) has_extension: bool,
-    /// The sender understands offers, and comparisons with more than [`BUCKETS`] digests, from version 0.8 on.
-    pub(crate) knows_offers: bool,
 }
 
 /// Asks for the entries of the buckets whose digests differ, and then for every change.
@@ -80,8 +78,9 @@ pub(crate) struct Entries {
     pub(crate) progress: Option<ReplicaStatus>,
     /// The sender's write counts that have changed. They are sent only with a progress. See `freshness::write_counts`.
     pub(crate) write_counts: Vec<Serial>,
-    /// None if the sender or the receiver is of version 0.3.
-    pub(crate) extension: Option<Extension>,
+    /// The sender's fence, its released fence, and how far the agreement has come. Without a progress, only the released
+    /// fence counts, which may make room for the entries of the same record.
+    pub(crate) purge: PurgeAgreement,
     /// The receiver applies the notes after the entries.
     pub(crate) notes: Vec<Note>,
     pub(crate) entries: Vec<Entry>,
@@ -106,18 +105,6 @@ pub(crate) struct ReplicaStatus {
     pub(crate) backlog: HopCountdown,
     pub(crate) horizon: Horizon,
     pub(crate) availability: Availability,
-}
-
-/// What daemons from version 0.4 on add to each `Entries` record, for purges.
-///
-/// The receiver uses the extension only if the record has a progress too. The exception is the released fence, which
-/// may make room for the entries of the same record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Extension {
-    /// The sender's fence, its released fence, and how far the agreement has come.
-    pub(crate) purge: PurgeAgreement,
-    /// On while the mesh has a daemon of version 0.3. Such a daemon takes no part, so no agreement can be reached.
-    pub(crate) older_daemon: HopCountdown,
 }
 
 /// Whether a daemon can be relied on to keep what it is sent.
@@ -170,15 +157,16 @@ pub(crate) fn encode_want(want: &Want) -> Bytes {
 
 impl Hello {
     pub(crate) fn encode(self) -> Bytes {
-        let mut bytes = vec![RECORD_KIND, HELLO, pack([self.is_empty, self.has_extension, self.knows_offers])];
+        // Without the other two bits, a peer of version 0.11 would send neither purges nor offers.
+        let mut bytes = vec![RECORD_KIND, HELLO, pack([self.is_empty, true, true])];
         bytes.put_u64(self.unix_ms);
         bytes.into()
     }
 
     fn decode(mut from: &[u8]) -> Option<Self> {
-        let [is_empty, has_extension, knows_offers] = unpack(&mut from)?;
+        let [is_empty] = unpack(&mut from)?;
         let unix_ms = from.try_get_u64().ok()?;
-        Some(Self { unix_ms, is_empty, has_extension, knows_offers })
+        Some(Self { unix_ms, is_empty })
     }
 }
 
@@ -215,12 +203,13 @@ impl Entries {
     pub(crate) fn encode(&self, batch: Batch) -> Bytes {
         // The receiver reads these two flags only if the record has a progress.
         let availability = self.progress.map(|progress| progress.availability).unwrap_or_default();
+        let has_purge = true;
         let flags = pack([
             availability.is_full,
             availability.is_draining,
             self.wants_ack,
             self.progress.is_some(),
-            self.extension.is_some(),
+            has_purge,
             !self.notes.is_empty(),
             self.offer.is_some(),
         ]);
@@ -234,10 +223,8 @@ impl Entries {
                 count.encode(&mut head);
             }
         }
-        if let Some(extension) = self.extension {
-            extension.purge.encode(&mut head);
-            head.put_u8(extension.older_daemon.0);
-        }
+        self.purge.encode(&mut head);
+        head.put_u8(RESERVED);
         if !self.notes.is_empty() {
             head.put_u8(u8::try_from(self.notes.len()).unwrap_or(u8::MAX));
             for note in &self.notes {
@@ -251,7 +238,7 @@ impl Entries {
     }
 
     fn decode(mut from: &[u8]) -> Option<Self> {
-        let [is_full, is_draining, wants_ack, has_progress, has_extension, has_notes, has_offer] = unpack(&mut from)?;
+        let [is_full, is_draining, wants_ack, has_progress, has_purge, has_notes, has_offer] = unpack(&mut from)?;
         let unix_ms = from.try_get_u64().ok()?;
         let number = from.try_get_u64().ok()?;
         let mut progress = None;
@@ -260,16 +247,15 @@ impl Entries {
             progress = Some(ReplicaStatus::decode(&mut from, Availability { is_full, is_draining })?);
             write_counts = decode_list(&mut from, Serial::decode)?;
         }
-        let mut extension = None;
-        if has_extension {
-            let purge = PurgeAgreement::decode(&mut from)?;
-            let older_daemon = HopCountdown(from.try_get_u8().ok()?);
-            extension = Some(Extension { purge, older_daemon });
+        if !has_purge {
+            return None;
         }
+        let purge = PurgeAgreement::decode(&mut from)?;
+        let _reserved = from.try_get_u8().ok()?;
         let notes = if has_notes { decode_list(&mut from, Note::decode)? } else { Vec::new() };
         let offer = if has_offer { Some(Offer::decode(&mut from)?) } else { None };
         let entries = Batch::decode(from)?;
-        Some(Self { unix_ms, number, wants_ack, progress, write_counts, extension, notes, entries, offer })
+        Some(Self { unix_ms, number, wants_ack, progress, write_counts, purge, notes, entries, offer })
     }
 }
 

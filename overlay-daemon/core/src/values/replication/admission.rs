@@ -1,8 +1,6 @@
 //! Refuses the reads and writes that a daemon can't serve correctly now, with a message that names the remedy.
 
 use overlay_protocol::status::Rejection;
-use overlay_protocol::values::records::client_record::Scope;
-use overlay_protocol::values::records::write_record::NO_REPLACE;
 
 use super::replica::Replica;
 use crate::routine::LOADING;
@@ -23,11 +21,8 @@ pub(crate) fn admit_read(replica: &Replica) -> Result<(), Rejection> {
 }
 
 /// Checks that a write can get a version, and can be stored and confirmed.
-pub(crate) fn admit_write(replica: &Replica, scope: &Scope) -> Result<(), Rejection> {
+pub(crate) fn admit_write(replica: &Replica) -> Result<(), Rejection> {
     admit_read(replica)?;
-    if scope.replaced_prefix().is_some() && replica.peers().older_daemon().is_on() {
-        return Err(NO_REPLACE);
-    }
     // Whether this particular write fits is checked later, when it is stored.
     if replica.is_full() {
         return Err(FULL);

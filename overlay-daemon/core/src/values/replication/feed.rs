@@ -22,9 +22,10 @@ use super::offers::OpenOffer;
 use crate::gossip::LinkSet;
 use crate::values::freshness::write_counts::WriteCounts;
 use crate::values::records::offer::{Offer, Want};
-use crate::values::records::peer_record::{Entries, Extension, MAX_WRITE_COUNTS, ReplicaStatus};
+use crate::values::records::peer_record::{Entries, MAX_WRITE_COUNTS, ReplicaStatus};
 use crate::values::storage::accounting::bucket;
 use crate::values::storage::notes::{MAX_NOTE_BYTES, Note, Notes};
+use crate::values::storage::purge::PurgeAgreement;
 use crate::values::storage::table::ValueTable;
 
 /// One number for the heads of all three sequences. Each head only grows, so a peer that has acknowledged this sum has
@@ -55,17 +56,13 @@ pub(crate) struct Outgoing<'a> {
     pub(crate) working: LinkSet,
     /// The answer to the first comparison of some link keeps arriving, whether or not that link counts as working.
     pub(crate) is_load_arriving: bool,
-    /// Whether the peer understands offers. Each link fills this in.
-    pub(crate) may_offer: bool,
 }
 
 /// What a daemon reports about itself. If it changes, the peer is sent a record even if there are no entries to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OwnStatus {
     pub(crate) progress: ReplicaStatus,
-    /// The part of the status that version 0.4 has added, such as the agreement on a purge of tombstones. None for a
-    /// peer of version 0.3, which gets no notes either.
-    pub(crate) extension: Option<Extension>,
+    pub(crate) purge: PurgeAgreement,
 }
 
 /// A moment at which the feed had sent everything. Once the peer acknowledges record `number`, it has everything up to
@@ -196,24 +193,19 @@ impl Feed {
         if self.next_number - self.first_unacknowledged >= WINDOW || self.offer.awaits_answer() {
             return None;
         }
-        let Outgoing { table, write_counts, status, awaited_position, unix_ms, may_offer, .. } = outgoing;
+        let Outgoing { table, write_counts, status, awaited_position, unix_ms, .. } = outgoing;
 
         // A record has wanted entries, or else an offer, or else entries that need none.
         let mut batch = self.offer.take_wanted(table.store());
-        let offer = if batch.is_empty() && may_offer { self.take_offer(table.store()) } else { None };
+        let offer = if batch.is_empty() { self.take_offer(table.store()) } else { None };
         if batch.is_empty() && offer.is_none() {
             batch = self.take_entries(table.store());
         }
         let has_sent_entries = self.offer.is_settled() && self.entries_position == table.store().head();
 
-        let mut notes = Vec::new();
-        // A peer of version 0.3 doesn't understand notes, so they count as sent. For other peers, notes get the space
-        // that the entries have left in the record.
-        if status.extension.is_none() {
-            self.notes_position = table.notes().head();
-        } else if has_sent_entries {
-            notes = self.take_notes(table.notes(), MAX_CONTENT_BYTES.saturating_sub(batch.bytes()));
-        }
+        // Notes get the space that the entries have left in the record.
+        let free_bytes = MAX_CONTENT_BYTES.saturating_sub(batch.bytes());
+        let notes = if has_sent_entries { self.take_notes(table.notes(), free_bytes) } else { Vec::new() };
         let has_sent_table = has_sent_entries && self.notes_position == table.notes().head();
 
         let counts = if has_sent_table { self.take_counts(write_counts) } else { Vec::new() };
@@ -243,7 +235,7 @@ impl Feed {
             wants_ack,
             progress: has_sent_table.then_some(status.progress),
             write_counts: counts,
-            extension: status.extension,
+            purge: status.purge,
             notes,
             entries: Vec::new(),
             offer,

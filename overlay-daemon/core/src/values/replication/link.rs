@@ -17,8 +17,9 @@ use crate::gossip::{LinkId, LinkOutboxes};
 use crate::outbox::{Source, TrafficClass};
 use crate::values::freshness::clock::PeerClock;
 use crate::values::records::hop_countdown::HopCountdown;
-use crate::values::records::peer_record::{Availability, Comparison, Extension, Hello, encode_ack, encode_want};
+use crate::values::records::peer_record::{Availability, Comparison, Hello, encode_ack, encode_want};
 use crate::values::storage::accounting::{BUCKETS, fine_buckets};
+use crate::values::storage::purge::PurgeAgreement;
 use crate::values::storage::table::ValueTable;
 
 /// Entries all take one lane, so that they stay in order.
@@ -72,10 +73,9 @@ enum OwnStream {
 #[derive(Debug, Default)]
 pub(crate) struct PeerLink {
     stream: OwnStream,
-    /// The peer's Hello. A peer whose version does not support values never sends one.
     hello: Option<Hello>,
-    /// The extension that came with the peer's last progress.
-    pub(crate) extension: Option<Extension>,
+    /// What the peer has said about a purge with its last progress.
+    pub(crate) purge: Option<PurgeAgreement>,
     /// Whether the peer is full or draining, from its last progress or acknowledgement.
     pub(crate) availability: Availability,
     /// What the timestamps in the peer's records show about its clock.
@@ -97,16 +97,6 @@ impl PeerLink {
         self.stream == OwnStream::Greeted && self.has_peer_greeted()
     }
 
-    /// Whether the peer is of version 0.4 or later.
-    fn knows_extension(&self) -> bool {
-        self.hello.is_some_and(|hello| hello.has_extension)
-    }
-
-    /// Whether the peer is of version 0.8 or later.
-    fn knows_offers(&self) -> bool {
-        self.hello.is_some_and(|hello| hello.knows_offers)
-    }
-
     /// Whether the peer is still answering this daemon's first comparison: both sides have sent a comparison, and no
     /// progress has come yet. The peer's own comparison is required because the peer sends no entries before it.
     pub(crate) fn is_loading(&self) -> bool {
@@ -120,14 +110,6 @@ impl PeerLink {
             return HopCountdown::HERE;
         }
         self.inbound.progress().map_or(HopCountdown::OFF, |progress| progress.backlog.after_hop())
-    }
-
-    /// The countdown that is on while the peer, or a daemon behind it, is of version 0.3.
-    pub(crate) fn older_daemon(&self) -> HopCountdown {
-        if !self.knows_extension() {
-            return HopCountdown::HERE;
-        }
-        self.extension.map_or(HopCountdown::OFF, |extension| extension.older_daemon.after_hop())
     }
 
     /// Handles the opening of this daemon's stream. If it had one before, records on that one may be lost.
@@ -151,12 +133,7 @@ impl PeerLink {
         if self.stream != OwnStream::OwesHello {
             return;
         }
-        let hello = Hello {
-            unix_ms: outgoing.unix_ms,
-            is_empty: outgoing.table.is_empty(),
-            has_extension: true,
-            knows_offers: true,
-        };
+        let hello = Hello { unix_ms: outgoing.unix_ms, is_empty: outgoing.table.is_empty() };
         let is_sent = lanes.send_control(hello.encode());
         if is_sent {
             self.stream = OwnStream::Greeted;
@@ -185,7 +162,7 @@ impl PeerLink {
         if is_first && outgoing.is_load_arriving {
             return false;
         }
-        let buckets = if is_first && self.knows_offers() { fine_buckets(outgoing.table.store()) } else { BUCKETS };
+        let buckets = if is_first { fine_buckets(outgoing.table.store()) } else { BUCKETS };
         let comparison = Comparison {
             unix_ms: outgoing.unix_ms,
             first_number: self.inbound.next_first_number(),
@@ -221,10 +198,6 @@ impl PeerLink {
         }
         // The echo proves to the peer that this progress was sent after its round of catching up began.
         outgoing.status.progress.echo = self.inbound.progress().map_or(0, |progress| progress.round);
-        if !self.knows_extension() {
-            outgoing.status.extension = None;
-        }
-        outgoing.may_offer = self.knows_offers();
         // If the session outlasts a cut, all peers of the other daemon have the same entries waiting for it.
         if !outgoing.working.contains(lanes.link) {
             self.outbound.offer_until(outgoing.table.store().head());

@@ -103,16 +103,9 @@ impl Peers {
         self.working().map(|link| link.backlog(now)).max().unwrap_or(HopCountdown::OFF)
     }
 
-    /// The countdown that is on while the mesh has a daemon of version 0.3.
-    pub(crate) fn older_daemon(&self) -> HopCountdown {
-        self.working().map(PeerLink::older_daemon).max().unwrap_or(HopCountdown::OFF)
-    }
-
-    /// What each peer last said about a purge. None unless every configured peer is connected, has room, and is of
-    /// version 0.4 or later.
+    /// What each peer last said about a purge. None unless every configured peer is connected and has room.
     pub(crate) fn purge_agreements(&self) -> Option<Vec<PurgeAgreement>> {
-        let extensions = self.with_room().filter_map(|link| link.extension);
-        let agreements: Vec<PurgeAgreement> = extensions.map(|extension| extension.purge).collect();
+        let agreements: Vec<PurgeAgreement> = self.with_room().filter_map(|link| link.purge).collect();
         let all_take_part = self.situation.has_all_peers && agreements.len() == self.situation.working.len();
         all_take_part.then_some(agreements)
     }

@@ -25,12 +25,8 @@ fn peer_agreements(replica: &Replica) -> Option<Vec<PurgeAgreement>> {
 }
 
 /// Whether the daemons can agree on a purge, as far as this one sees.
-///
-/// A daemon of version 0.3 counts no steps, so an agreement can't end while one is anywhere in the mesh.
-/// `peer_agreements` notices it only among the direct peers, and `older_daemon` at any distance. Callers check
-/// `is_possible` so that they neither begin nor wait for such an agreement.
 pub(crate) fn is_possible(replica: &Replica) -> bool {
-    peer_agreements(replica).is_some() && !replica.peers().older_daemon().is_on()
+    peer_agreements(replica).is_some()
 }
 
 /// Whether an agreement is under way and can be expected to end. Writes that lack room wait while this is true.
@@ -50,9 +46,6 @@ pub(crate) fn request(replica: &mut Replica, watermark: Watermark, cx: TableCont
 /// agreement is under way, or while this daemon or a peer can't take part.
 ///
 /// The engine of values calls this whenever it has reviewed whether the replica is current.
-///
-/// Unlike `is_possible`, this needs no check for a distant daemon of version 0.3. The peers of that daemon stay at step
-/// 0, so no daemon counts far enough.
 pub(crate) fn advance(replica: &mut Replica, cx: TableContext<'_>) {
     let peers = if replica.table.purge().is_under_way() { peer_agreements(replica) } else { None };
     let max_hops = max_hops(replica.peers().situation.daemons);

@@ -25,9 +25,10 @@ use crate::values::freshness::promise::LINK_LAG_MS;
 use crate::values::freshness::write_counts::WriteCounts;
 use crate::values::records::hop_countdown::HopCountdown;
 use crate::values::records::offer::Offer;
-use crate::values::records::peer_record::{Availability, Entries, Extension, PeerRecord, ReplicaStatus};
+use crate::values::records::peer_record::{Availability, Entries, PeerRecord, ReplicaStatus};
 use crate::values::storage::capacity;
 use crate::values::storage::notes::Note;
+use crate::values::storage::purge::PurgeAgreement;
 use crate::values::storage::table::{Merged, TableContext, ValueTable};
 
 /// How often a daemon that has entries compares them with each peer's.
@@ -234,10 +235,8 @@ impl Replica {
         }
         // A released purge is applied first, since it may make room for this record's entries. A daemon that is loading
         // must not purge: it lacks the notes that say which tombstones have to stay.
-        if self.is_loaded
-            && let Some(extension) = record.extension
-        {
-            self.table.change_purge(cx, |purge| purge.merge_released(extension.purge));
+        if self.is_loaded {
+            self.table.change_purge(cx, |purge| purge.merge_released(record.purge));
         }
         let head_before = self.table.store().head();
         self.merge_entries(id, entries, cx);
@@ -261,7 +260,7 @@ impl Replica {
         if let Some(progress) = record.progress {
             self.merge_write_counts(id, record.write_counts, progress);
             self.handle_progress(id, progress, cx);
-            self.handle_extension(id, record.extension, cx);
+            self.handle_purge(id, record.purge, cx);
         }
     }
 
@@ -351,17 +350,15 @@ impl Replica {
         }
     }
 
-    /// Stores a peer's extension, and joins the purge that the peer is agreeing on.
+    /// Joins the purge that a peer is agreeing on.
     ///
     /// A peer's part in that agreement counts only after all its entries have come. So the caller waits for a progress,
     /// and a full peer, which may lack entries, is ignored.
-    fn handle_extension(&mut self, id: LinkId, extension: Option<Extension>, cx: TableContext<'_>) {
+    fn handle_purge(&mut self, id: LinkId, of_peer: PurgeAgreement, cx: TableContext<'_>) {
         let link = self.peers.link(id);
-        link.extension = extension;
-        if !link.availability.is_full
-            && let Some(extension) = extension
-        {
-            self.table.change_purge(cx, |purge| purge.merge(extension.purge));
+        link.purge = Some(of_peer);
+        if !link.availability.is_full {
+            self.table.change_purge(cx, |purge| purge.merge(of_peer));
         }
     }
 
@@ -501,16 +498,14 @@ impl Replica {
             // Unlike in `is_full`, a daemon that is recovering does not count as full here: it has room again.
             availability: Availability { is_full: self.capacity == Capacity::Exceeded, is_draining: self.is_draining },
         };
-        let extension = Extension { purge: self.table.purge(), older_daemon: self.peers.older_daemon() };
         let outgoing = Outgoing {
             table: &self.table,
             write_counts: &self.write_counts,
-            status: OwnStatus { progress, extension: Some(extension) },
+            status: OwnStatus { progress, purge: self.table.purge() },
             awaited_position: self.awaited_position,
             unix_ms: self.clock.own_ms(now),
             working: self.peers.situation.working,
             is_load_arriving,
-            may_offer: false,
         };
         self.peers.flush(tenant, outgoing, now, out)
     }

@@ -214,14 +214,8 @@ impl Engine {
     fn carry_out(&mut self, stream: StreamId, id: TenantId, effect: WriterEffect, now: Millis) -> Result<(), Refusal> {
         match effect {
             WriterEffect::Send(payload) => self.commands.push(Command::Send(stream, payload)),
-            WriterEffect::Stored { stamps } => {
-                // A write that replaces a whole prefix may leave more tombstones than the limits allow.
-                self.tenants.purge_excess(now);
-                // Only a client of version 0.3 gets stamps.
-                if let Some(stamps) = stamps {
-                    self.commands.push(Command::Send(stream, stamps));
-                }
-            }
+            // A write that replaces a whole prefix may leave more tombstones than the limits allow.
+            WriterEffect::Stored => self.tenants.purge_excess(now),
             WriterEffect::NeedsRoom(shortfall) => {
                 // `make_room` starts a purge, after which `review_writers` resumes the write. If no purge can help, a
                 // report may still be admitted at the expense of an application that uses more room for its reports.
@@ -230,10 +224,6 @@ impl Engine {
                     let resumed =
                         report_eviction::admit(&mut self.tenants, id, stream, shortfall, now).ok_or(refusal)?;
                     return self.carry_out(stream, id, resumed?, now);
-                }
-                // A client of version 0.3 would go on sending during the purge, so it is told to repeat its request.
-                if let Some(writer) = self.tenants.by_id.get(&id).and_then(|tenant| tenant.writers.get(&stream)) {
-                    writer.check_can_await_purge()?;
                 }
             }
             // The write alone exceeds the memory for values, so no purge can help.

@@ -25,7 +25,7 @@ use crate::values::replication::replica::Replica;
 use crate::values::storage::table::TableContext;
 use crate::values::writes::versioning::Versioning;
 use crate::values::writes::write_rights::WriteRights;
-use crate::values::writes::writer::{WriteProtocol, WriteResult, WriteStart, Writer};
+use crate::values::writes::writer::{WriteResult, WriteStart, Writer};
 
 const NO_KEYS: Rejection = Rejection::new(Status::BadRequest, "a watch has 1 to 64 keys or prefixes");
 const NO_PREFIX: Rejection =
@@ -73,13 +73,8 @@ impl Tenant {
             Request::Begin { prefix, at_least } => answer = Some(self.begin_replace(prefix, at_least, caller, cx)?),
             Request::Watch { keys } => self.open_watch(&keys, caller)?,
             Request::Copy => self.open_copy(caller)?,
-            Request::Write { id, complete } => {
-                let scope = complete.map_or(Scope::Keys, Scope::Complete);
-                self.open_writer(WriteStart { id, scope, protocol: WriteProtocol::Legacy }, caller, cx, now)?;
-            }
             Request::Commit { id, scope, receipt } => {
-                let protocol = WriteProtocol::Commit { needs_receipt: receipt };
-                self.open_writer(WriteStart { id, scope, protocol }, caller, cx, now)?;
+                self.open_writer(WriteStart { id, scope, needs_receipt: receipt }, caller, cx, now)?;
             }
         }
         Ok(answer)
@@ -180,7 +175,7 @@ impl Tenant {
     ) -> Result<Command, Refusal> {
         let scope = Scope::Replace(prefix.clone());
         self.permit_write(&scope, caller)?;
-        admission::admit_write(&self.replica, &scope)?;
+        admission::admit_write(&self.replica)?;
         let begun = Versioning { table: &self.replica.table, cx }.begin_replace(&prefix, at_least);
         // The note keeps later tombstones under the prefix from being purged. Without those tombstones, the replace
         // would bring deleted keys back.

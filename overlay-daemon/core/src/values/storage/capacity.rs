@@ -32,8 +32,7 @@ pub(crate) const NO_ROOM: Rejection =
 /// The remark for [`no_room`] if there is nothing to explain.
 pub(crate) const NO_REMARK: &str = "";
 /// The remark for [`no_room`] if tombstones can't be evicted, because a daemon can't take part in a purge.
-pub(crate) const KEPT_FOR_DAEMONS: &str =
-    ". Deleted and expired keys are evicted only while every daemon is connected and of version 0.4";
+pub(crate) const KEPT_FOR_DAEMONS: &str = ". Deleted and expired keys are evicted only while every daemon is connected";
 /// The remark if tombstones can't be evicted, because an unfinished replace would then bring their keys back.
 pub(crate) const KEPT_FOR_REPLACE: &str =
     ". Keys that were deleted or have expired since a replace began are kept until it ends";

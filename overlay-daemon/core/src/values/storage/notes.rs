@@ -9,8 +9,7 @@
 //!
 //! Fields that end in `_ms` are plain milliseconds, and not clocks. The examples use the same numbers for both.
 //!
-//! Daemons replicate notes after entries, so a daemon that has a note also has the entries of the same request. Daemons
-//! of version 0.3 get no notes.
+//! Daemons replicate notes after entries, so a daemon that has a note also has the entries of the same request.
 
 use std::collections::{BTreeMap, BTreeSet};
 

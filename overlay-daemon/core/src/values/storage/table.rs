@@ -24,8 +24,8 @@ use super::report_shares::ReportShares;
 /// How long a replace may take. Its source gets the clock first, and then reads its data. For this long after that, no
 /// later tombstone under its prefix is purged, or the replace could bring the deleted key back.
 pub(crate) const MAX_REPLACE_MS: u64 = 600_000;
-/// How many superseded versions are remembered. Daemons of version 0.3 leave no receipts, so only these versions show
-/// that one of their requests is a repetition.
+/// How many superseded versions are remembered. Most writes leave no receipt, so only these versions show that such a
+/// request is a repetition.
 const MAX_SUPERSEDED: NonZeroUsize = NonZeroUsize::MIN.saturating_add(16_383);
 
 /// What a table has to know about its surroundings for any change.

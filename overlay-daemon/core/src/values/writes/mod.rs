@@ -8,8 +8,7 @@
 //!    the client commits again.
 //! 3. The daemon stores all drafts or none, and sends its last answer once a peer has them too.
 //!
-//! A write may first have to wait for a purge. Clients of release 0.3 send no commit, and each of their drafts is
-//! stored at once.
+//! A write may first have to wait for a purge.
 //!
 //! | Module | Subject |
 //! | --- | --- |
@@ -18,7 +17,6 @@
 //! | `storing` | Stores a write as a whole or not at all |
 //! | `write_rights` | Checks each entry against the client's token |
 //! | `commit` | Stores a committed write, or starts the purge that must come first |
-//! | `legacy_write` | The write protocol of release 0.3 |
 //! | `writer` | The stream of one write, from its START to its last answer |
 
 mod stage;
@@ -26,5 +24,4 @@ pub(super) mod versioning;
 mod storing;
 pub(super) mod write_rights;
 mod commit;
-mod legacy_write;
 pub(super) mod writer;

@@ -1,7 +1,4 @@
 //! Stores a client's write, as a whole or not at all, once its clock is decided.
-//!
-//! There are two callers. In `commit`, client and daemon have agreed on the clock. In `legacy_write`, the protocol of
-//! version 0.3, the daemon has chosen the clock alone.
 
 use overlay_protocol::values::model::entry::{Entry, Version};
 use overlay_protocol::values::records::client_record::Scope;
@@ -52,7 +49,7 @@ pub(crate) fn record_written_objects(staged: &StagedWrite, replica: &mut Replica
 
 /// The versions and lifetimes that a write has with this clock.
 ///
-/// The callers also use this function without `store`, to answer a repeated request whose earlier attempt was stored.
+/// `commit` also uses this function without `store`, to answer a repeated request whose earlier attempt was stored.
 ///
 /// Lifetimes normally begin at the time of the version, so that every attempt stores the same entries. They begin now
 /// in two cases:

@@ -74,11 +74,6 @@ fn first_clock_after(unix_ms: u64) -> u64 {
 }
 
 impl Versioning<'_> {
-    /// The clock that this daemon would give a new write now. For clients of version 0.3, which send no commit.
-    pub(crate) fn new_clock(self, staged: &StagedWrite) -> u64 {
-        self.now_or_later(self.lowest_winning_clock(staged))
-    }
-
     /// Decides about a commit. Only a replace can be refused, because it can't take a new clock without reading again.
     pub(crate) fn decide(self, staged: &StagedWrite, commit: Commit) -> Result<Decision, Refusal> {
         if let Scope::Replace(prefix) = &staged.scope {

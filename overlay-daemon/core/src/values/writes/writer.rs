@@ -2,7 +2,7 @@
 //!
 //! A write must be stored as a whole, and may be answered only when a second daemon has it. So a writer collects the
 //! client's batches, stores them when the commit comes, and then waits for a peer's confirmation. If the write needs a
-//! purge first, it waits for that in between. Clients of version 0.3 send no commit: see `legacy_write`.
+//! purge first, it waits for that in between.
 //!
 //! The engine in `server/` owns the writers, and carries out each `WriterEffect`. `admit_write` checks that the replica
 //! can store a write and have it confirmed. It runs at the START, at each batch and at the commit, because that can
@@ -20,7 +20,6 @@ use overlay_protocol::values::records::client_record::Scope;
 use overlay_protocol::values::records::write_record::{Accepted, Commit};
 
 use super::commit::{self, Committed};
-use super::legacy_write::{self, LegacyWrite};
 use super::stage::StagedWrite;
 use super::write_rights::{MALFORMED, WriteRights};
 use crate::values::replication::admission;
@@ -57,15 +56,7 @@ pub(crate) struct WriteStart {
     /// A random number, which stays the same if the client repeats the request.
     pub(crate) id: u64,
     pub(crate) scope: Scope,
-    pub(crate) protocol: WriteProtocol,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WriteProtocol {
-    /// The daemon chooses the clock, as in version 0.3.
-    Legacy,
-    /// The client commits with a clock that it knows.
-    Commit { needs_receipt: bool },
+    pub(crate) needs_receipt: bool,
 }
 
 /// What the engine must do for a writer.
@@ -73,11 +64,9 @@ pub(crate) enum WriteProtocol {
 pub(crate) enum WriterEffect {
     /// Send this answer, which is not the last.
     Send(Bytes),
-    /// Entries were stored. Send `stamps` if there are any, which happens only for a client of version 0.3.
-    Stored {
-        stamps: Option<Bytes>,
-    },
-    /// Purge tombstones that take this much, and then call `resume`. A write of version 0.3 is refused instead.
+    /// Entries were stored.
+    Stored,
+    /// Purge tombstones that take this much, and then call `resume`.
     NeedsRoom(Usage),
     /// Refuse the write, which exceeds the daemon's whole memory for values by this much.
     TooLarge(Usage),
@@ -100,23 +89,13 @@ enum Phase {
     /// The commit is decided again when the purge has ended.
     AwaitingPurge { commit: Commit, deadline: Millis },
     /// The write is stored, and a peer must acknowledge `position`. That is the total position just after the write.
-    AwaitingConfirmation { write: Serial, position: u64, answer: LastAnswer, deadline: Millis },
-}
-
-/// The answer that is held back until a peer confirms the write, for each of the two protocols.
-#[derive(Clone, Debug)]
-enum LastAnswer {
-    Accepted(Accepted),
-    LegacyStamps(Bytes),
+    AwaitingConfirmation { write: Serial, position: u64, answer: Accepted, deadline: Millis },
 }
 
 #[derive(Debug)]
 pub(crate) struct Writer {
     rights: WriteRights,
     staged: StagedWrite,
-    protocol: WriteProtocol,
-    /// It stays empty unless the protocol is [`WriteProtocol::Legacy`].
-    legacy: LegacyWrite,
     phase: Phase,
 }
 
@@ -138,20 +117,18 @@ impl Writer {
         cx: TableContext<'_>,
         now: Millis,
     ) -> Result<Self, Rejection> {
-        let WriteStart { id, scope, protocol } = start;
+        let WriteStart { id, scope, needs_receipt } = start;
         if let Scope::Complete(prefix) = &scope
             && !cx.limits.sources.contains(prefix)
         {
             return Err(NO_SOURCE);
         }
-        admission::admit_write(replica, &scope)?;
+        admission::admit_write(replica)?;
         let stale_ms = stale_ms(&scope, replica);
         let mut staged = StagedWrite::new(id, scope, stale_ms);
-        if let WriteProtocol::Commit { needs_receipt } = protocol {
-            staged.needs_receipt = needs_receipt;
-        }
+        staged.needs_receipt = needs_receipt;
         let phase = Phase::Receiving { deadline: now.after(STALL_MS) };
-        Ok(Self { rights, staged, protocol, legacy: LegacyWrite::new(id), phase })
+        Ok(Self { rights, staged, phase })
     }
 
     /// The bytes of the entries that this writer has received and not stored.
@@ -171,13 +148,6 @@ impl Writer {
         // After its commit, a client must wait for the answer.
         let Phase::Receiving { deadline } = &mut self.phase else { return Err(MALFORMED.into()) };
         *deadline = now.after(STALL_MS);
-        if self.protocol == WriteProtocol::Legacy {
-            return if payload.is_empty() {
-                self.finish_legacy(replica, cx, now)
-            } else {
-                self.store_legacy_batch(payload, replica, cx)
-            };
-        }
         match Commit::decode(payload) {
             Some(commit) => self.commit(commit, now.after(PURGE_WAIT_MS), replica, cx, now),
             None => self.stage_batch(payload, all_staged_bytes, replica, cx),
@@ -187,7 +157,7 @@ impl Writer {
     /// Decodes a batch, and checks that the client may write each of its entries now.
     fn read_batch(&self, payload: &[u8], replica: &Replica, cx: TableContext<'_>) -> Result<Vec<Entry>, Refusal> {
         let drafts = Batch::decode(payload).filter(|drafts| !drafts.is_empty()).ok_or(MALFORMED)?;
-        admission::admit_write(replica, &self.staged.scope)?;
+        admission::admit_write(replica)?;
         for draft in &drafts {
             self.rights.check(draft, &self.staged.scope, cx.limits)?;
         }
@@ -234,7 +204,7 @@ impl Writer {
         cx: TableContext<'_>,
         now: Millis,
     ) -> Result<WriterEffect, Refusal> {
-        admission::admit_write(replica, &self.staged.scope)?;
+        admission::admit_write(replica)?;
         self.check_fill_is_uninterrupted(replica)?;
         match commit::carry_out(&self.staged, commit, &self.rights, replica, cx)? {
             Committed::Offered(offer) => {
@@ -242,8 +212,8 @@ impl Writer {
                 Ok(WriterEffect::Send(offer.encode()))
             }
             Committed::Stored(accepted) => {
-                self.await_confirmation(LastAnswer::Accepted(accepted), replica, now);
-                Ok(WriterEffect::Stored { stamps: None })
+                self.await_confirmation(accepted, replica, now);
+                Ok(WriterEffect::Stored)
             }
             // The write waits for an agreement that is under way already. For `NeedsRoom`, the engine must start one.
             Committed::AwaitsPurge => {
@@ -262,50 +232,12 @@ impl Writer {
         if stale_ms(&self.staged.scope, replica) > self.staged.stale_ms { Err(INTERRUPTED) } else { Ok(()) }
     }
 
-    /// Stores a batch of version 0.3 at once. Its stamps wait for the last answer, unless too many have piled up.
-    fn store_legacy_batch(
-        &mut self,
-        payload: &[u8],
-        replica: &mut Replica,
-        cx: TableContext<'_>,
-    ) -> Result<WriterEffect, Refusal> {
-        let drafts = self.read_batch(payload, replica, cx)?;
-        match self.legacy.store_batch(drafts, self.staged.stale_ms, replica, cx) {
-            Ok(()) => Ok(WriterEffect::Stored { stamps: self.legacy.take_overdue_stamps() }),
-            Err(shortfall) => Ok(WriterEffect::NeedsRoom(shortfall)),
-        }
-    }
-
-    /// Handles the empty frame that ends a write of version 0.3. A fill now deletes its stale keys, and is complete.
-    fn finish_legacy(
-        &mut self,
-        replica: &mut Replica,
-        cx: TableContext<'_>,
-        now: Millis,
-    ) -> Result<WriterEffect, Refusal> {
-        self.check_fill_is_uninterrupted(replica)?;
-        if let Err(shortfall) = legacy_write::finish(&self.staged, replica, cx) {
-            return Ok(WriterEffect::NeedsRoom(shortfall));
-        }
-        let stamps = self.legacy.take_stamps();
-        self.await_confirmation(LastAnswer::LegacyStamps(stamps), replica, now);
-        Ok(WriterEffect::None)
-    }
-
     /// Numbers the stored write, and asks the peers to acknowledge everything up to it.
-    fn await_confirmation(&mut self, answer: LastAnswer, replica: &mut Replica, now: Millis) {
+    fn await_confirmation(&mut self, answer: Accepted, replica: &mut Replica, now: Millis) {
         self.staged.free_drafts();
         let write = replica.number_write();
         let position = replica.request_acks();
         self.phase = Phase::AwaitingConfirmation { write, position, answer, deadline: now.after(CONFIRM_MS) };
-    }
-
-    /// Checks that this write can wait for the purge that the engine has begun for it.
-    ///
-    /// # Errors
-    /// A client of version 0.3 would go on sending meanwhile, so it has to repeat its request instead.
-    pub(crate) fn check_can_await_purge(&self) -> Result<(), Rejection> {
-        if self.protocol == WriteProtocol::Legacy { Err(PURGING) } else { Ok(()) }
     }
 
     /// The report that this write sets, if it sets nothing else. When the write lacks room, the engine asks this to
@@ -364,11 +296,8 @@ impl Writer {
         if !replica.peers().have_confirmed(*position) {
             return (now >= *deadline).then_some(WriteResult::Unconfirmed);
         }
-        let answer = match answer.clone() {
-            // The client learns the time of the mesh from `now_ms`, so that time is taken when the answer is sent.
-            LastAnswer::Accepted(accepted) => Accepted { now_ms: replica.clock().mesh_ms(now), ..accepted }.encode(),
-            LastAnswer::LegacyStamps(stamps) => stamps,
-        };
+        // The client learns the time of the mesh from `now_ms`, so that time is taken when the answer is sent.
+        let answer = Accepted { now_ms: replica.clock().mesh_ms(now), ..answer.clone() }.encode();
         Some(WriteResult::Confirmed { write: *write, answer })
     }
 }

@@ -6,8 +6,6 @@
 //! For each attempt, send [`Write::start`], [`Write::batches`] and [`Write::commit`]. Then pass on what the daemon
 //! answers, or call [`Write::handle_no_answer`].
 //!
-//! A daemon of version 0.3 knows no commit. It chooses the clocks itself, and answers with a stamp for each draft.
-//!
 //! For a replace, the source gets the version with `begin` before it reads its data, so that writes made during the
 //! reading win.
 
@@ -18,11 +16,10 @@ use bytes::Bytes;
 use super::drafts::Drafts;
 use super::view::View;
 use crate::identity::TopicFilter;
-use crate::record::COMMITS_SINCE;
 use crate::time::{Millis, Time};
 use crate::values::model::entry::{Entry, Version};
 use crate::values::records::client_record::{Request, Scope};
-use crate::values::records::write_record::{Accepted, Commit, Intent, NO_REPLACE, Offer, Tagger, decode_stamps};
+use crate::values::records::write_record::{Accepted, Commit, Intent, Offer, Tagger};
 
 /// Identifies a write, so that its repetition counts as the same one.
 #[derive(Clone, Copy, Debug)]
@@ -37,9 +34,6 @@ pub enum WriteId {
 /// Why a write can't go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    /// The daemon is too old for a replace. Another one may be newer.
-    #[error("{}", NO_REPLACE.message)]
-    OlderDaemon,
     /// The daemon refuses the write's version. The write must not get another version, since it may have taken effect
     /// with the first.
     #[error("the daemon no longer accepts the version with which it was first sent")]
@@ -57,8 +51,6 @@ enum Attempt {
     /// This commit was sent. `sent_at` gives the round trip of the answer. Only a quick answer tells the time of the
     /// mesh well enough for a later `Propose`.
     Committed { commit: Commit, sent_at: Millis },
-    /// The daemon is of version 0.3, and has sent these encoded stamps so far.
-    Legacy(Vec<u8>),
 }
 
 /// One write. It owns or borrows its drafts.
@@ -125,25 +117,12 @@ impl<D: Borrow<Drafts>> Write<D> {
         self.is_unconfirmed
     }
 
-    /// Begins an attempt, and returns the request for its START. `records` is the version of the daemon's wire format.
-    /// A daemon below `COMMITS_SINCE` is of version 0.3.
-    ///
-    /// # Errors
-    /// The write replaces or deletes a prefix, which a daemon of version 0.3 can't do.
-    pub fn start(&mut self, records: u16) -> Result<Request, WriteError> {
+    /// Begins an attempt, and returns the request for its START.
+    pub fn start(&mut self) -> Request {
+        self.attempt = Attempt::Sending;
         let (WriteId::Random(id) | WriteId::Idempotent(id)) = self.id;
-        if records >= COMMITS_SINCE {
-            self.attempt = Attempt::Sending;
-            let receipt = matches!(self.id, WriteId::Idempotent(_));
-            return Ok(Request::Commit { id, scope: self.scope.clone(), receipt });
-        }
-        let complete = match &self.scope {
-            Scope::Keys => None,
-            Scope::Complete(prefix) => Some(prefix.clone()),
-            Scope::Replace(_) | Scope::Delete(_) => return Err(WriteError::OlderDaemon),
-        };
-        self.attempt = Attempt::Legacy(Vec::new());
-        Ok(Request::Write { id, complete })
+        let receipt = matches!(self.id, WriteId::Idempotent(_));
+        Request::Commit { id, scope: self.scope.clone(), receipt }
     }
 
     /// The frames that follow the START.
@@ -151,12 +130,8 @@ impl<D: Borrow<Drafts>> Write<D> {
         self.drafts.borrow().batches(self.ttl_ms)
     }
 
-    /// The frame that follows the batches: the commit, or the empty frame that ends a write for a daemon of version
-    /// 0.3.
+    /// The frame that follows the batches.
     pub fn commit(&mut self, view: &mut View, time: Time) -> Bytes {
-        if matches!(self.attempt, Attempt::Legacy(_)) {
-            return Bytes::new();
-        }
         if let Some(clock) = self.clock {
             return self.begin_commit(Commit { intent: Intent::Insist, clock }, view, time);
         }
@@ -192,29 +167,20 @@ impl<D: Borrow<Drafts>> Write<D> {
         commit.encode()
     }
 
-    /// Handles an answer that is not the last: an offer, or stamps from a daemon of version 0.3. After an offer,
-    /// returns the next commit to send.
+    /// Handles an answer that is not the last, which is an offer. Returns the next commit to send.
     ///
     /// # Errors
     /// The write can't go on.
-    pub fn handle_answer(&mut self, payload: &[u8], view: &mut View, time: Time) -> Result<Option<Bytes>, WriteError> {
-        match &mut self.attempt {
-            Attempt::Sending => Err(WriteError::Malformed),
-            Attempt::Legacy(stamps) => {
-                stamps.extend_from_slice(payload);
-                Ok(None)
-            }
-            Attempt::Committed { sent_at, .. } => {
-                let offer = Offer::decode(payload).ok_or(WriteError::Malformed)?;
-                view.clock.handle_answer(offer.now_ms, *sent_at, time);
-                // The commit has insisted on the only clock that this write may have, and the offer refuses that clock.
-                if self.clock.is_some() {
-                    return Err(WriteError::TooOld);
-                }
-                let commit = Commit { intent: Intent::Insist, clock: offer.clock };
-                Ok(Some(self.begin_commit(commit, view, time)))
-            }
+    pub fn handle_offer(&mut self, payload: &[u8], view: &mut View, time: Time) -> Result<Bytes, WriteError> {
+        let Attempt::Committed { sent_at, .. } = self.attempt else { return Err(WriteError::Malformed) };
+        let offer = Offer::decode(payload).ok_or(WriteError::Malformed)?;
+        view.clock.handle_answer(offer.now_ms, sent_at, time);
+        // The commit has insisted on the only clock that this write may have, and the offer refuses that clock.
+        if self.clock.is_some() {
+            return Err(WriteError::TooOld);
         }
+        let commit = Commit { intent: Intent::Insist, clock: offer.clock };
+        Ok(self.begin_commit(commit, view, time))
     }
 
     /// Handles the last answer, which says that the write is accepted. Returns its first entry, as that is stored.
@@ -229,26 +195,12 @@ impl<D: Borrow<Drafts>> Write<D> {
     ) -> Result<Option<Entry>, WriteError> {
         match std::mem::replace(&mut self.attempt, Attempt::Sending) {
             Attempt::Sending => Err(WriteError::Malformed),
-            Attempt::Legacy(mut stamps) => {
-                stamps.extend_from_slice(payload);
-                self.learn_stamps(&stamps, view)
-            }
             Attempt::Committed { sent_at, .. } => {
                 let accepted = Accepted::decode(payload).ok_or(WriteError::Malformed)?;
                 view.clock.handle_answer(accepted.now_ms, sent_at, time);
                 Ok(self.learn_accepted(accepted, view))
             }
         }
-    }
-
-    /// Tells the view how a daemon of version 0.3 has stored the drafts. Returns the first entry.
-    fn learn_stamps(&self, stamps: &[u8], view: &mut View) -> Result<Option<Entry>, WriteError> {
-        let drafts = self.drafts.borrow();
-        if decode_stamps(stamps).count() < drafts.len() {
-            return Err(WriteError::Malformed);
-        }
-        let entries = drafts.iter(self.ttl_ms).zip(decode_stamps(stamps)).map(|(draft, stamp)| draft.stamped(stamp));
-        Ok(view.learn_write(entries, None))
     }
 
     /// Tells the view what a committed write has changed. Returns the first entry.
@@ -279,8 +231,6 @@ impl<D: Borrow<Drafts>> Write<D> {
         match std::mem::replace(&mut self.attempt, Attempt::Sending) {
             // Without a commit, or with one that only asks, the daemon has stored nothing.
             Attempt::Sending | Attempt::Committed { commit: Commit { intent: Intent::Ask, .. }, .. } => {}
-            // The write may be stored, but with clocks that the daemon has chosen and the client doesn't know.
-            Attempt::Legacy(_) => self.is_unconfirmed = true,
             // The write may be stored with this clock, so all further attempts must carry it.
             Attempt::Committed { commit, .. } => {
                 self.is_unconfirmed = true;

@@ -46,8 +46,8 @@ const OVERHEAD_BYTES: u64 = 112;
 /// The bits of a clock that count writes within a millisecond.
 const COUNTER_BITS: u32 = 16;
 
-/// A tombstone has a *remark* in place of a content type, which daemons of version 0.3 pass on unread. This remark says
-/// that the value's object is lost. It is followed by the time at which the value would have expired.
+/// A tombstone has a *remark* in place of a content type. This remark says that the value's object is lost. It is
+/// followed by the time at which the value would have expired.
 const LOST_REMARK: &str = "lost until ";
 
 /// Orders the writes to a key: the higher one wins.

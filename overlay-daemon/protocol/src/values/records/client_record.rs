@@ -27,15 +27,6 @@ pub enum Request {
     /// Watch keys that later [`KeyChange`]s add and remove. The answers are [`Update`]s. A client uses this to keep a
     /// copy of the values that it reads in its memory.
     Copy,
-    /// Write the [`Batch`]es that follow, up to an empty frame, as version 0.3 does. The answers are the
-    /// [`Stamp`](crate::values::Stamp)s of the entries.
-    Write {
-        /// A random number, which stays the same if the request is repeated.
-        id: u64,
-        /// Set by a source whose write has all keys of this prefix. It has the effect of `Scope::Complete`.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        complete: Option<TopicFilter>,
-    },
     /// Write the [`Batch`]es that follow, all or none, with the clock of the commit that follows them.
     Commit {
         /// A random number, which stays the same if the request is repeated.

@@ -183,7 +183,7 @@ impl Standing {
     }
 
     /// Appends the flags, the doubt, the horizon and the sources. 0 stands for None in each field. The sources have a
-    /// byte for their cause only if a flag says so, because clients of version 0.3 expect no such byte.
+    /// byte for their cause only if a flag says so, because clients that name no version expect no such byte.
     pub(crate) fn encode(&self, to: &mut Vec<u8>) {
         let has_causes = self.sources.iter().any(|source| source.cause.is_some());
         to.put_u8(pack([self.is_full, has_causes]));

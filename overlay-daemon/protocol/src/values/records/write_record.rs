@@ -11,22 +11,11 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::status::Rejection;
-use crate::values::model::entry::{Entry, STAMP_BYTES, Stamp, Version};
+use crate::values::model::entry::{Entry, STAMP_BYTES, Version};
 use crate::values::model::wire::{Batch, pack, unpack};
 
 /// The client recognises this exact text, and concludes that the write may have taken effect.
 pub const UNCONFIRMED: Rejection = Rejection::unavailable("no peer has confirmed the write in time");
-
-/// The refusal to replace or delete all keys of a prefix, which daemons of version 0.3 can't do. A newer daemon sends
-/// it while its mesh has such a daemon. A client uses the same text if its own daemon is of version 0.3.
-pub const NO_REPLACE: Rejection =
-    Rejection::unavailable("a prefix can be replaced or deleted once every daemon has version 0.4: finish the upgrade");
-
-/// Reads the answer to a write in the protocol of version 0.3. That has no commit: the daemon chooses the clocks, and
-/// answers with one stamp for each draft.
-pub(crate) fn decode_stamps(payload: &[u8]) -> impl Iterator<Item = Stamp> {
-    payload.chunks_exact(STAMP_BYTES).map(Stamp::decode)
-}
 
 /// What a client wants to happen with the drafts that it has sent.
 ///
@@ -63,7 +52,7 @@ pub struct Commit {
 impl Commit {
     /// Encodes the commit. Commits and batches share a stream, so a commit begins with four zero bytes. No batch does,
     /// since that would be the length of an empty entry.
-    pub(crate) fn encode(self) -> Bytes {
+    pub fn encode(self) -> Bytes {
         let mut bytes = vec![0, 0, 0, 0, self.intent as u8];
         bytes.put_u64(self.clock);
         bytes.into()
@@ -167,8 +156,6 @@ impl Accepted {
 /// The client chooses the id, and keeps it for all attempts. A hash then gives every attempt the same tag at every
 /// daemon, so a daemon can recognise a repeated request by it. A request that reuses an id for other drafts gets
 /// another tag, and counts as a new write.
-///
-/// For a write of one entry, the result is the tag that a daemon of version 0.3 gives it.
 #[derive(Debug)]
 pub struct Tagger(Box<blake3::Hasher>);
 

@@ -10,7 +10,6 @@ use crate::values::storage::table::TableContext;
 struct Sender {
     table: ValueTable,
     feed: Feed,
-    may_offer: bool,
 }
 
 impl Sender {
@@ -18,7 +17,7 @@ impl Sender {
     fn new() -> Self {
         let table = ValueTable::new();
         let feed = Feed::new(0, None, Checkpoint::default(), table.store());
-        let mut sender = Self { table, feed, may_offer: true };
+        let mut sender = Self { table, feed };
         for key in ["a", "b", "c"] {
             sender.set(key);
         }
@@ -56,12 +55,11 @@ impl Sender {
         let outgoing = Outgoing {
             table: &self.table,
             write_counts: &WriteCounts::default(),
-            status: OwnStatus { progress, extension: None },
+            status: OwnStatus { progress, purge: self.table.purge() },
             awaited_position: 0,
             unix_ms: 0,
             working: LinkSet::default(),
             is_load_arriving: false,
-            may_offer: self.may_offer,
         };
         let mut sent = Vec::new();
         while let Some(bytes) = self.feed.poll(outgoing) {
@@ -94,10 +92,4 @@ fn a_key_that_changes_after_its_offer_is_sent_once_whether_or_not_it_was_wanted(
     sender.set("b");
     sender.want(0, &[0, 2]);
     assert_eq!(sender.sent(), ["c", "a", "b", "progress"]);
-}
-
-#[test]
-fn an_older_peer_gets_no_offer() {
-    let mut sender = Sender { may_offer: false, ..Sender::new() };
-    assert_eq!(sender.sent(), ["a", "b", "c", "progress"]);
 }

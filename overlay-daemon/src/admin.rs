@@ -114,8 +114,7 @@ async fn healthz(State(admin): State<Arc<Admin>>) -> (StatusCode, &'static str) 
     }
 }
 
-/// With the query `joined`, a daemon that has just started also needs a session with each running peer. Earlier versions
-/// ignore the query, so a probe can have it whatever the image is.
+/// With the query `joined`, a daemon that has just started also needs a session with each running peer.
 async fn readyz(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> Response {
     let report = (admin.check_readiness)();
     let conditions = report.conditions.iter().map(|condition| Condition {

@@ -9,8 +9,8 @@ use overlay_protocol::subscriber;
 pub struct Doubt(pub(super) subscriber::Doubt);
 
 impl Doubt {
-    /// The reason as a word: `disconnected`, `isolated`, `partition`, `starting`, `behind`, `unknown_position` or
-    /// `older_peer`. Later versions may add others.
+    /// The reason as a word: `disconnected`, `isolated`, `partition`, `starting`, `behind` or `unknown_position`.
+    /// Later versions may add others.
     #[must_use]
     pub fn reason(&self) -> &'static str {
         self.0.cause.label()

@@ -150,8 +150,7 @@ pub enum Cause {
     Isolated = 2,
     /// Two daemons that can confirm each other's messages are both out of reach.
     Partition = 3,
-    /// A daemon of the mesh is of a version that does not count.
-    OlderPeer = 4,
+    // 4 is reserved.
     /// Messages are known to exist, and have not come yet.
     Behind = 5,
     /// The subscription's position names an origin that the daemon does not know.
@@ -162,15 +161,8 @@ pub enum Cause {
 
 impl Cause {
     /// All causes.
-    pub const ALL: [Self; 7] = [
-        Self::Starting,
-        Self::Isolated,
-        Self::Partition,
-        Self::OlderPeer,
-        Self::Behind,
-        Self::UnknownPosition,
-        Self::Disconnected,
-    ];
+    pub const ALL: [Self; 6] =
+        [Self::Starting, Self::Isolated, Self::Partition, Self::Behind, Self::UnknownPosition, Self::Disconnected];
 
     /// Its name in JSON and in the labels of metrics.
     #[must_use]
@@ -179,7 +171,6 @@ impl Cause {
             Self::Starting => "starting",
             Self::Isolated => "isolated",
             Self::Partition => "partition",
-            Self::OlderPeer => "older_peer",
             Self::Behind => "behind",
             Self::UnknownPosition => "unknown_position",
             Self::Disconnected => "disconnected",
@@ -193,7 +184,6 @@ impl Cause {
             Self::Starting => "the daemon has just started, and lacks earlier messages",
             Self::Isolated => "the daemon reaches none of its peers",
             Self::Partition => "two or more daemons are out of reach, and may be accepting messages",
-            Self::OlderPeer => "a daemon of the mesh is older than version 0.3, and does not count its messages",
             Self::Behind => "there may be messages that have not arrived yet",
             Self::UnknownPosition => "the position is from daemons that this daemon has not heard of",
             Self::Disconnected => "no daemon answers",

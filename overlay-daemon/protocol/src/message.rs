@@ -37,7 +37,7 @@ impl MessageId {
     pub const NONE: Self = Self([0; 32]);
 
     /// Stands for the id of a message that its publisher has given up without an answer. `last_accepted` is the number of
-    /// its last accepted message. Daemons before version 0.11 take it for the id of a message that never comes.
+    /// its last accepted message.
     #[doc(hidden)]
     #[must_use]
     pub fn given_up(last_accepted: u64) -> Self {

@@ -34,12 +34,6 @@ pub const VERSION: u16 = 8;
 pub const MIN_DAEMON_VERSION: u16 = 8;
 /// The lowest version that a client may name in HELLO. Later ones have changed only what daemons send each other.
 pub const MIN_CLIENT_VERSION: u16 = 5;
-/// The first version whose daemons count their messages, and know [`crate::control::Follow`].
-pub const COUNTS_SINCE: u16 = 4;
-/// The first version in which a write of values keeps its version, and a prefix can be replaced.
-pub const COMMITS_SINCE: u16 = 5;
-/// The first version whose daemons know which part of an object's lifetime is only for a value.
-pub const LEASES_SINCE: u16 = 5;
 /// Messages that one ACK lists, at most.
 pub const MAX_ACK_IDS: usize = 1_024;
 /// Bytes of the largest record of a message: its envelope and payload are as long as they may be.

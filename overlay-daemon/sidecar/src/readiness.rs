@@ -81,10 +81,10 @@ impl Readiness {
         Self { metrics, log: Mutex::default() }
     }
 
-    /// The answer to `GET /readyz`. An older daemon is no reason to fail: every upgrade has one.
+    /// The answer to `GET /readyz`.
     pub(super) fn check(&self) -> Result<&'static str, Problem> {
         let _guard = self.log.lock().unwrap_or_else(PoisonError::into_inner);
-        let fails = |cause: &Cause| *cause != Cause::OlderPeer && self.metrics.not_current(*cause).get() > 0;
+        let fails = |cause: &Cause| self.metrics.not_current(*cause).get() > 0;
         Cause::ALL.into_iter().find(fails).map_or(Ok("ok\n"), |cause| {
             Err(Problem::unavailable(format!("a subscription is not current ({}): {}", cause.label(), cause.detail())))
         })
@@ -138,11 +138,11 @@ mod tests {
     }
 
     #[test]
-    fn every_cause_but_an_older_peer_fails_the_check() {
+    fn every_cause_fails_the_check() {
         let readiness = Arc::new(Readiness::new(Arc::new(Metrics::new().unwrap())));
         for cause in Cause::ALL {
             let _member = Member::new(Arc::clone(&readiness), doubt(cause));
-            assert_eq!(readiness.check().is_ok(), cause == Cause::OlderPeer, "{cause:?}");
+            assert!(readiness.check().is_err(), "{cause:?}");
         }
         assert!(readiness.check().is_ok());
     }

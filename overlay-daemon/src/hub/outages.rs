@@ -70,8 +70,7 @@ impl Outages {
             Some(cause) => tracing::info!(reason = cause.label(), detail = cause.detail(), "the daemon is not current"),
         }
         let previous = self.doubt.take();
-        // Every upgrade has an older peer, for as long as it takes.
-        self.doubt = doubt.filter(|cause| *cause != Cause::OlderPeer).map(|cause| Outage::after(previous, cause, now));
+        self.doubt = doubt.map(|cause| Outage::after(previous, cause, now));
     }
 
     /// Takes how often the daemon has found that writes may be lost.
@@ -125,8 +124,6 @@ mod tests {
             (100_000, Some(Cause::Partition), None),
             (130_000, Some(Cause::Partition), Some(Cause::Partition)),
             (200_000, Some(Cause::Behind), None),
-            (300_000, Some(Cause::OlderPeer), None),
-            (400_000, Some(Cause::OlderPeer), None),
         ] {
             outages.handle_doubt(doubt, Millis(at));
             let due = outages.doubt.as_mut().and_then(|outage| outage.poll_warning(Millis(at)));

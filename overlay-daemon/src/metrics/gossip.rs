@@ -23,7 +23,7 @@ pub struct GossipMetrics {
     lagging: IntGauge,
     history: Gauge,
     lag: Gauge,
-    not_current: [(Cause, IntGauge); 5],
+    not_current: [(Cause, IntGauge); 4],
     configured_peers: IntGauge,
     connected_peers: IntGauge,
 }
@@ -45,7 +45,7 @@ impl GossipMetrics {
             "Messages that got 429 because this daemon's links were full (links) or too many daemons lagged (mesh).",
             "bottleneck",
         )?;
-        let causes = [Cause::Starting, Cause::Isolated, Cause::Partition, Cause::OlderPeer, Cause::Behind];
+        let causes = [Cause::Starting, Cause::Isolated, Cause::Partition, Cause::Behind];
         Ok(Self {
             not_current: causes.map(|cause| (cause, not_current.with_label_values(&[cause.label()]))),
             sent: frames.with_label_values(&["tx"]),

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use futures::StreamExt;
-use overlay_protocol::control::{Operation, START_DELAY_MS};
+use overlay_protocol::control::{Follow, Operation, START_DELAY_MS};
 use overlay_protocol::frame::{Flags, Frame};
-use overlay_protocol::record::{COUNTS_SINCE, Publish};
+use overlay_protocol::record::{MIN_DAEMON_VERSION, Publish};
 use overlay_protocol::status::{self, Status};
 use tempfile::TempDir;
 use tokio::net::UnixListener;
@@ -36,11 +36,10 @@ impl Test {
         self.folder.path().join("token")
     }
 
-    /// Accepts a session as a daemon that does not count.
     async fn accept(&self) -> ScriptedDaemon {
         let (connection, _) = self.listener.accept().await.unwrap();
         let mut daemon = ScriptedDaemon::new(connection);
-        daemon.answer_hello_with(4, COUNTS_SINCE - 1).await;
+        daemon.answer_hello(4).await;
         daemon
     }
 
@@ -54,11 +53,7 @@ impl Test {
 
     /// Accepts a subscription. Also returns its `since_ms` and `after`.
     async fn accept_subscriber(&self) -> (ScriptedDaemon, Frame, (Option<u64>, Option<MessageId>)) {
-        let mut daemon = self.accept().await;
-        let (start, Operation::Subscribe { since_ms, after, .. }) = daemon.start().await else {
-            panic!("not a subscription")
-        };
-        daemon.ok(&start, Vec::new()).await;
+        let (daemon, start, Follow { since_ms, after, .. }) = self.accept_follow(counted::progress(None, 0)).await;
         (daemon, start, (since_ms, after))
     }
 }
@@ -205,6 +200,19 @@ async fn without_a_daemon_the_reason_is_given() {
     test.client = test.client.with_publish_timeout(Duration::from_millis(1));
     let Err(PublishError::Unavailable(reason)) = test.client.publish(hello()).await else { panic!("published") };
     assert!(reason.contains("cannot connect"), "{reason}");
+}
+
+#[tokio::test]
+async fn a_daemon_that_is_too_old_is_refused() {
+    let test = Test::new();
+    let answer = async {
+        let mut daemon = ScriptedDaemon::new(test.listener.accept().await.unwrap().0);
+        daemon.answer_hello_with(4, MIN_DAEMON_VERSION - 1).await;
+        daemon
+    };
+    let (session, _daemon) = tokio::join!(test.client.connect(), answer);
+    let error = session.err().unwrap().to_string();
+    assert!(error.contains("upgrade it to 0.11 first"), "{error}");
 }
 
 /// It asks for what it may have missed, and drops what it has.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use overlay_protocol::codec;
-use overlay_protocol::control::{Hello, HelloReply, Operation, USER_AGENT, json, parse};
+use overlay_protocol::control::{DaemonHello, Hello, HelloReply, Operation, USER_AGENT, json, parse};
 use overlay_protocol::frame::{AppProto, Flags, Frame, HEADER_LEN};
 use overlay_protocol::identity::{Incarnation, TenantId};
 use overlay_protocol::record::{MAX_PUBLISH_BYTES, VERSION};
@@ -68,8 +68,6 @@ pub struct Session<S> {
     writer: WriteHalf<S>,
     max_inflight: u32,
     daemon: Option<Incarnation>,
-    /// The version of the daemon's records.
-    records: u16,
     received: BytesMut,
     /// Events that arrived before the answer to the START of their stream.
     early_events: VecDeque<Frame>,
@@ -97,7 +95,6 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             writer,
             max_inflight: 1,
             daemon: None,
-            records: 1,
             received: BytesMut::new(),
             early_events: VecDeque::new(),
             send_queue: SendQueue::default(),
@@ -117,8 +114,10 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         if (reply.max_frame as usize) < HEADER_LEN + MAX_PUBLISH_BYTES {
             return Err(SessionError::Protocol("the daemon's max_frame is too small for a chunk of 64 KiB"));
         }
+        if reply.daemon.as_ref().is_some_and(DaemonHello::is_too_old) {
+            return Err(SessionError::Protocol("the daemon is too old for this client: upgrade it to 0.11 first"));
+        }
         session.max_inflight = reply.max_inflight;
-        session.records = reply.daemon.as_ref().map_or(1, |daemon| daemon.records);
         session.daemon = reply.daemon.map(|daemon| daemon.incarnation);
         Ok(session)
     }
@@ -165,11 +164,6 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     /// When the daemon last sent anything.
     pub(crate) fn last_received(&self) -> Instant {
         self.last_received
-    }
-
-    /// The version of the daemon's records.
-    pub(crate) fn records(&self) -> u16 {
-        self.records
     }
 
     /// Queues the START of a stream with `token`. Its answer comes from [`Self::next`].

@@ -49,7 +49,6 @@ impl Tunnel {
         let problem = serde_json::from_slice::<serde_json::Value>(answer.buffer()).unwrap_or_default();
         match head.split(' ').nth(1) {
             Some("101") => Ok(stream),
-            Some("404") => Err(io::Error::other("this is no sidecar of version 0.3 or later")),
             _ => Err(io::Error::other(crate::printable(problem["detail"].as_str().unwrap_or("this is no sidecar")))),
         }
     }

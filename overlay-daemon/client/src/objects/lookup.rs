@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use overlay_protocol::control::{LaterOperation, Operation, json};
-use overlay_protocol::object::{Holding, LEASE_MS, ObjectName, ObjectRecord};
+use overlay_protocol::object::{Holding, ObjectName, ObjectRecord};
 
 use super::handle::Objects;
-use super::request::Start;
 use super::types::{ObjectError, ObjectInfo, Removed};
 use crate::error::SessionError;
 
@@ -14,8 +14,8 @@ use crate::error::SessionError;
 const MAX_LISTED: usize = 65_536;
 
 impl Objects {
-    /// Looks an object up without fetching it. None if no daemon has all of it. While a daemon is missing or
-    /// older than 0.3, that answer takes 5 s.
+    /// Looks an object up without fetching it. None if no daemon has all of it. While a daemon is missing,
+    /// that answer takes 5 s.
     ///
     /// # Errors
     /// The token doesn't allow getting objects, or no daemon is available.
@@ -50,7 +50,7 @@ impl Objects {
     ///
     /// # Errors
     /// The token doesn't allow putting objects, `ttl` is not 1 second to 30 days, or the object's keepers have not
-    /// confirmed it. They and the daemon need version 0.3.
+    /// confirmed it.
     pub async fn extend(&self, name: ObjectName, ttl: Duration) -> Result<Option<ObjectInfo>, ObjectError> {
         let ttl_ms = crate::timeouts::lifetime_ms(ttl);
         self.look_up(name, json(&LaterOperation::Extend { name, ttl_ms })).await
@@ -58,11 +58,7 @@ impl Objects {
 
     /// Keeps an object for a value that is about to name it. None if no daemon has it.
     pub(crate) async fn claim(&self, name: ObjectName) -> Result<Option<ObjectInfo>, ObjectError> {
-        let start = Start {
-            payload: json(&LaterOperation::Claim { name }),
-            without_lease: json(&LaterOperation::Extend { name, ttl_ms: LEASE_MS }),
-        };
-        self.look_up(name, start).await
+        self.look_up(name, json(&LaterOperation::Claim { name })).await
     }
 
     /// The copies of one daemon and its remaining capacity, for the command line. Any version may change this.
@@ -80,7 +76,7 @@ impl Objects {
         }
     }
 
-    async fn look_up(&self, name: ObjectName, start: impl Into<Start>) -> Result<Option<ObjectInfo>, ObjectError> {
+    async fn look_up(&self, name: ObjectName, start: Bytes) -> Result<Option<ObjectInfo>, ObjectError> {
         match self.open(start).await {
             Ok((request, answer)) => {
                 request.close().await;

@@ -7,7 +7,6 @@ use futures::future::join_all;
 use overlay_protocol::control::{LaterOperation, json};
 use overlay_protocol::frame::{AppProto, Flags};
 use overlay_protocol::object::ObjectRecord;
-use overlay_protocol::record::LEASES_SINCE;
 use overlay_transport::backoff::Backoff;
 use tokio::time::{Instant, timeout};
 
@@ -25,20 +24,6 @@ const OTHER_DAEMONS: u8 = 2;
 /// How many daemons are asked for their capacity, and how long their answers are waited for.
 const MAX_COMPARED: usize = 8;
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The payload of a START.
-#[derive(Clone)]
-pub(super) struct Start {
-    pub(super) payload: Bytes,
-    /// What a daemon before version 0.4 is sent instead.
-    pub(super) without_lease: Bytes,
-}
-
-impl From<Bytes> for Start {
-    fn from(payload: Bytes) -> Self {
-        Self { without_lease: payload.clone(), payload }
-    }
-}
 
 /// A stream in a session of its own.
 pub(super) struct Request {
@@ -101,7 +86,7 @@ impl RetryPolicy {
 /// The attempts to open a stream.
 struct Open<'a> {
     objects: &'a Objects,
-    start: Start,
+    start: Bytes,
     policy: RetryPolicy,
 }
 
@@ -120,15 +105,15 @@ impl Retryable for Open<'_> {
 
 impl Objects {
     /// Opens a stream, and returns it with its first record.
-    pub(super) async fn open(&self, start: impl Into<Start>) -> Result<(Request, ObjectRecord), ObjectError> {
-        retry(Open { objects: self, start: start.into(), policy: RetryPolicy::new(self.timeout) }).await
+    pub(super) async fn open(&self, start: Bytes) -> Result<(Request, ObjectRecord), ObjectError> {
+        retry(Open { objects: self, start, policy: RetryPolicy::new(self.timeout) }).await
     }
 
     /// The same with a single attempt, in this session or a new one.
     pub(super) async fn open_once(
         &self,
         session: Option<AnySession>,
-        start: Start,
+        start: Bytes,
     ) -> Result<(Request, ObjectRecord), ObjectError> {
         let mut session = match session {
             Some(session) => session,
@@ -136,9 +121,8 @@ impl Objects {
         };
         let token = self.token.read().map_err(|error| ObjectError::Token(error.to_string()))?;
         let daemon = session.daemon();
-        let operation = if session.records() >= LEASES_SINCE { start.payload } else { start.without_lease };
         let opened = async {
-            let (stream, _) = session.open_encoded(AppProto::OBJECTS, self.tenant, &token, operation).await?;
+            let (stream, _) = session.open_encoded(AppProto::OBJECTS, self.tenant, &token, start).await?;
             let mut request = Request { session, stream };
             let first = request.next().await?;
             Ok((request, first))
@@ -152,7 +136,7 @@ impl Objects {
 
     /// Sessions with the daemons that say how much capacity they have. The last one has the most.
     pub(super) async fn by_capacity(&self) -> Vec<AnySession> {
-        let start = Start::from(json(&LaterOperation::Capacity {}));
+        let start = json(&LaterOperation::Capacity {});
         let ask = async |connecting| match self.open_once(Some(connecting?), start.clone()).await {
             Ok((request, ObjectRecord::Capacity(bytes))) => Some((bytes, request.session)),
             _ => None,

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::stream;
-use overlay_protocol::control::{LaterOperation, Operation, Put, json};
+use overlay_protocol::control::{LaterOperation, Operation, json};
 use overlay_protocol::frame::CHUNK_BYTES;
-use overlay_protocol::object::{LEASE_MS, ObjectName, ObjectRecord, WINDOW_PIECES};
+use overlay_protocol::object::{ObjectName, ObjectRecord, WINDOW_PIECES};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, DuplexStream, duplex};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::io::StreamReader;
 
 use super::handle::Objects;
-use super::request::{Request, RetryPolicy, Start};
+use super::request::{Request, RetryPolicy};
 use super::types::{ObjectError, ObjectInfo, PutOptions};
 use crate::connection::endpoint::AnySession;
 use crate::error::{Rejection, SessionError};
@@ -34,20 +34,15 @@ impl Objects {
     /// # Errors
     /// The object wasn't accepted. After [`ObjectError::Unavailable`], put it again from its beginning.
     pub async fn put(&self, source: impl AsyncRead, options: PutOptions) -> Result<ObjectInfo, ObjectError> {
-        self.store(source, options.0.size, json(&Operation::Put(options.0)).into()).await
+        self.store(source, options.0.size, json(&Operation::Put(options.0))).await
     }
 
     /// Stores an object that a value is about to name. It can be evicted once that value is gone.
     pub(crate) async fn upload(&self, source: impl AsyncRead, options: PutOptions) -> Result<ObjectInfo, ObjectError> {
-        let put = options.0;
-        let start = Start {
-            payload: json(&LaterOperation::Upload(put.clone())),
-            without_lease: json(&Operation::Put(Put { ttl_ms: Some(LEASE_MS), ..put.clone() })),
-        };
-        self.store(source, put.size, start).await
+        self.store(source, options.0.size, json(&LaterOperation::Upload(options.0))).await
     }
 
-    async fn store(&self, source: impl AsyncRead, size: Option<u64>, start: Start) -> Result<ObjectInfo, ObjectError> {
+    async fn store(&self, source: impl AsyncRead, size: Option<u64>, start: Bytes) -> Result<ObjectInfo, ObjectError> {
         let source = pin!(source);
         let mut upload = Upload::new(source);
         let mut policy = RetryPolicy::new(self.timeout);
@@ -79,7 +74,7 @@ impl Objects {
     async fn attempt(
         &self,
         session: Option<AnySession>,
-        start: Start,
+        start: Bytes,
         upload: &mut Upload<impl AsyncRead + Unpin>,
         extent: Extent,
     ) -> Result<Attempt, ObjectError> {

@@ -1,6 +1,6 @@
 //! Asks a daemon whether it would take a large message, before the upload (P-2). Without I/O.
 //!
-//! A *probe* is the beginning of a message, with the flag ACK_REQ. Every released daemon answers that flag with the
+//! A *probe* is the beginning of a message, with the flag ACK_REQ. A daemon answers that flag with the
 //! stream's window, after any rejection of the frame. So a window without a rejection before it means "go on".
 //!
 //! But a rejection waits for the answers to earlier messages, and a window does not. So behind such messages, the probe

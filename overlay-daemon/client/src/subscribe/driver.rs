@@ -322,7 +322,7 @@ impl Driver {
         let daemon = session.daemon();
         let tenant = self.tenant;
         let token = self.token.read();
-        let request = self.subscription.request(daemon, session.records(), self.time);
+        let request = self.subscription.request(daemon, self.time);
         session.keep_fresh();
         let started = async move {
             let (stream, answer) = session.open_encoded(AppProto::PUBSUB, tenant, &token?, request).await?;

@@ -19,7 +19,7 @@
 //!
 //! A large message meets the first two rules at its Begin. After its last chunk, it meets the bottlenecks, and any debt
 //! that has arisen meanwhile. After a 429, a client asks with the Begin alone whether the message would pass, and uploads
-//! it only then. One before version 0.8 uploads it with each attempt.
+//! it only then.
 //!
 //! `node/limits/admission.rs` applies the quotas, together with the limits on sessions and memory.
 //! `node/publish/bottlenecks.rs` calls the throttle. `docs/full-links.md` says how gossip finds out that daemons have

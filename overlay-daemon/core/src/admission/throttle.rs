@@ -160,7 +160,7 @@ pub(crate) fn rejection(bottleneck: Bottleneck, size: u32, unanswered: usize) ->
         // This answer follows those to the earlier messages, so the link may be idle when it arrives.
         Bottleneck::Links if unanswered > 0 => 5,
         Bottleneck::Links => 100,
-        // A client before version 0.8 uploads the whole message with each attempt.
+        // A client that doesn't ask first uploads the whole message with each attempt.
         Bottleneck::Mesh => (60 * u64::from(chunk_count(size))).max(250),
     };
     Rejection::retry_after(Status::QuotaExhausted, throttling_advice(bottleneck), retry_after_ms)

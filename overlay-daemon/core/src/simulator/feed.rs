@@ -6,7 +6,6 @@
 use std::collections::VecDeque;
 
 use overlay_protocol::identity::TopicFilter;
-use overlay_protocol::record::VERSION;
 use overlay_protocol::subscriber::{Event, InvalidEvent, Item, Message, Start, SubscriptionState, TableSizes};
 use overlay_protocol::time::Time;
 
@@ -144,7 +143,7 @@ impl Feed {
         let time = clock.at(network.now);
         match notice {
             Notice::Established(daemon) => {
-                let request = self.subscription.request(Some(daemon), VERSION, time);
+                let request = self.subscription.request(Some(daemon), time);
                 self.connection.start_following(request, network);
             }
             Notice::Started(payload) => {

@@ -231,7 +231,7 @@ mod tests {
     type Polled = Poll<Result<Option<Item<()>>, End<()>>>;
 
     const TIME: Time = Time { now: Millis(7), unix_ms: 100 };
-    const DOUBT: Doubt = Doubt { cause: Cause::OlderPeer, since_unix_ms: 100 };
+    const DOUBT: Doubt = Doubt { cause: Cause::Partition, since_unix_ms: 100 };
 
     fn after(number: u8) -> Position {
         Position::uncounted(100, Some((Incarnation(1), MessageId([number; 32]))))

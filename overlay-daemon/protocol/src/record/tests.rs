@@ -117,7 +117,7 @@ fn all() -> Vec<Record> {
         Record::Page(Page { is_last: true, entries: entries() }),
         Record::Progress(Progress { doubt: None, reached: Reached::Counts { counts, is_exact: true } }),
         Record::Progress(Progress { doubt: Some((Cause::Partition, 7)), reached: Reached::Unchanged }),
-        Record::Progress(Progress { doubt: Some((Cause::OlderPeer, 0)), reached: Reached::Uncounted }),
+        Record::Progress(Progress { doubt: Some((Cause::Starting, 0)), reached: Reached::Uncounted }),
     ]
 }
 

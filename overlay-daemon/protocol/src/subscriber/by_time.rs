@@ -1,5 +1,5 @@
-//! Some positions have no counts: those from older daemons, those that were saved by older programs, those of `since`,
-//! and those of subscriptions that begin while the mesh is away. Such a subscription resumes by time. The rules here
+//! Some positions have no counts: those that were saved in format 1, those of `since`, and those of subscriptions that
+//! begin while the mesh is away. Such a subscription resumes by time. The rules here
 //! estimate that time, and err towards the past, because a repeated message can be dropped and a missed one can't be
 //! noticed.
 

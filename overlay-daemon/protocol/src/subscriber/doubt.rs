@@ -61,19 +61,14 @@ impl DoubtReporter {
         let since_unix_ms = match self.actual {
             None => cause_since,
             Some(before) if before.cause == cause => before.since_unix_ms,
-            // An upgrade may last for days. Trouble during it must not look as old as that.
-            Some(before) if before.cause == Cause::OlderPeer => cause_since,
             Some(before) => before.since_unix_ms.min(cause_since),
         };
         self.actual = Some(Doubt { cause, since_unix_ms });
 
         let may_be_restart =
             matches!(cause, Cause::Disconnected | Cause::Behind | Cause::Starting | Cause::UnknownPosition);
-        // `OlderPeer` does not count as trouble, because it is the normal state in a mesh with older daemons.
-        let has_reported_trouble = self.reported.is_some_and(|doubt| doubt.cause != Cause::OlderPeer);
-        if may_be_restart && !has_reported_trouble {
-            let deadline = if self.reported.is_none() { self.deadline } else { Millis::NEVER };
-            self.report_at.get_or_insert(time.now.after(GRACE_MS).min(deadline));
+        if may_be_restart && self.reported.is_none() {
+            self.report_at.get_or_insert(time.now.after(GRACE_MS).min(self.deadline));
             self.handle_timeout(time.now);
         } else {
             self.report_now();

@@ -7,16 +7,16 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::by_time::Watermark;
-use super::doubt::{Doubt, DoubtReporter, GRACE_MS, SILENCE_MS};
+use super::doubt::{Doubt, DoubtReporter, GRACE_MS};
 use super::flows::{FlowMessage, Flows, Novelty};
 use super::position::Position;
 use super::reassembly::{InvalidEvent, Message, Reassembly, Received};
 use super::tables::TableSizes;
-use crate::control::{Follow, LaterOperation, Operation, json};
+use crate::control::{Follow, LaterOperation, json};
 use crate::counts::Cause;
 use crate::freshness::{FRESH_MS, Freshness, PONG_TIMEOUT_MS};
 use crate::identity::{Incarnation, TenantId, Topic, TopicFilter};
-use crate::record::{COUNTS_SINCE, Progress, Reached, Record};
+use crate::record::{Progress, Reached, Record};
 use crate::time::{Millis, Time};
 
 /// A daemon that is current has everything that was accepted at least this long ago.
@@ -72,13 +72,10 @@ pub enum Event {
 #[derive(Debug)]
 struct Stream {
     daemon: Option<Incarnation>,
-    /// Whether the daemon is of a version that keeps counts of messages.
-    is_counting: bool,
     reassembly: Reassembly,
     /// When the last message, chunk or gap arrived, or else when the subscription began.
     last_event_at: Millis,
-    /// Whether the daemon was silent for too long. If it counts, only a new session can then make the subscription
-    /// current.
+    /// Whether the daemon was silent for too long. Only a new session can then make the subscription current.
     is_silent: bool,
     freshness: Freshness,
     /// When the request or the last ping was sent.
@@ -155,18 +152,16 @@ impl SubscriptionState {
         Self { flows: Flows::new(sizes.flows), max_origins: sizes.origins, ..self }
     }
 
-    /// Begins a session, and returns the payload of its START. `daemon` and `records` are the process and the version
-    /// of the records that the daemon has named in HELLO. An earlier session counts as ended.
-    pub fn request(&mut self, daemon: Option<Incarnation>, records: u16, time: Time) -> Bytes {
+    /// Begins a session, and returns the payload of its START. `daemon` is the process that HELLO has named.
+    /// An earlier session counts as ended.
+    pub fn request(&mut self, daemon: Option<Incarnation>, time: Time) -> Bytes {
         self.handle_disconnected(time);
         // "Now" means the time of the request that a daemon accepts, not that of the first attempt.
         if let Some(start @ (Start::Now | Start::Since(_))) = &self.start {
             self.watermark = start.watermark(time);
         }
-        let is_counting = records >= COUNTS_SINCE;
         self.stream = Some(Stream {
             daemon,
-            is_counting,
             reassembly: Reassembly::default(),
             last_event_at: time.now,
             is_silent: false,
@@ -183,17 +178,12 @@ impl SubscriptionState {
             Some(Start::Since(since_ms)) => Some(since_ms),
             Some(Start::After(_)) | None => Some(self.watermark.since_ms(time)),
         };
-        // The last message names a place only in the log of the process that delivered it. Exact counts don't need
-        // it, and daemons before version 0.11 would let it override them.
+        // The last message names a place only in the log of the process that delivered it. Exact counts don't need it.
         let after = match self.position.last {
             Some((delivered_by, message)) if daemon == Some(delivered_by) && !self.position.is_exact => Some(message),
             _ => None,
         };
-        if is_counting {
-            json(&LaterOperation::Follow(Follow { topics, counts: self.position.counts.clone(), since_ms, after }))
-        } else {
-            json(&Operation::Subscribe { topics, since_ms, after })
-        }
+        json(&LaterOperation::Follow(Follow { topics, counts: self.position.counts.clone(), since_ms, after }))
     }
 
     /// The daemon has accepted the request, with this payload.
@@ -202,13 +192,7 @@ impl SubscriptionState {
     /// The payload is not valid. End the session.
     pub fn handle_answer(&mut self, payload: Bytes, time: Time) -> Result<(), InvalidEvent> {
         let stream = self.stream.as_mut().ok_or(InvalidEvent::Record)?;
-        let progress = if !stream.is_counting {
-            Progress { doubt: Some((Cause::OlderPeer, 0)), reached: Reached::Uncounted }
-        } else if let Some(Record::Progress(progress)) = Record::decode(payload) {
-            progress
-        } else {
-            return Err(InvalidEvent::Record);
-        };
+        let Some(Record::Progress(progress)) = Record::decode(payload) else { return Err(InvalidEvent::Record) };
         stream.last_event_at = time.now;
         stream.is_stale = !stream.freshness.is_fresh(time.now);
         self.last_frame_at = time.now;
@@ -267,12 +251,8 @@ impl SubscriptionState {
 
     /// Some frame has come from the daemon at this time, such as a ping.
     pub fn handle_activity(&mut self, time: Time) {
-        let Some(stream) = &mut self.stream else { return };
-        self.last_frame_at = self.last_frame_at.max(time.now);
-        // An older daemon never claims to be current, so its late frames can't mislead anybody.
-        if stream.is_silent && !stream.is_counting {
-            stream.is_silent = false;
-            self.doubt.set(Cause::OlderPeer, 0, time);
+        if self.stream.is_some() {
+            self.last_frame_at = self.last_frame_at.max(time.now);
         }
     }
 
@@ -404,17 +384,13 @@ impl SubscriptionState {
     /// When the daemon will count as silent.
     fn silent_at(&self) -> Option<Millis> {
         let stream = self.connected_stream()?;
-        let silent_at = if stream.is_counting {
-            stream.freshness.silent_at(self.last_frame_at)
-        } else {
-            self.last_frame_at.after(SILENCE_MS)
-        };
+        let silent_at = stream.freshness.silent_at(self.last_frame_at);
         Some(silent_at.max(stream.asked_at.after(PONG_TIMEOUT_MS)))
     }
 
-    /// When the session will stop being fresh. That doesn't matter with an older daemon, which is never current.
+    /// When the session will stop being fresh.
     fn stale_at(&self) -> Option<Millis> {
-        let stream = self.connected_stream().filter(|stream| stream.is_counting && !stream.is_stale)?;
+        let stream = self.connected_stream().filter(|stream| !stream.is_stale)?;
         let stale_at = stream.freshness.stale_at();
         // A subscription that was not polled could not ask. It is told nothing until the answer has had its time.
         let has_asked_late = stream.asked_at > stale_at;
@@ -424,12 +400,7 @@ impl SubscriptionState {
 
     /// Whether what the daemon sends says anything about the time up to which the subscription is complete.
     fn may_advance_watermark(&self) -> bool {
-        match self.doubt.actual_cause() {
-            None => self.position.counts.is_some(),
-            // In a mesh with older daemons, the time is all that there is to resume by.
-            Some(Cause::OlderPeer) => true,
-            Some(_) => false,
-        }
+        self.doubt.actual_cause().is_none() && self.position.counts.is_some()
     }
 
     fn handle_progress(&mut self, progress: Progress, time: Time) {

@@ -8,7 +8,7 @@ use super::*;
 use crate::counts::{Cause, Counts, MAX_LISTED, Serial};
 use crate::identity::{Incarnation, TenantId, Topic};
 use crate::message::{Envelope, MessageId, Origin, PublisherId};
-use crate::record::{COUNTS_SINCE, Label, Progress, Reached, Record};
+use crate::record::{Label, Progress, Reached, Record};
 use crate::time::{Millis, Time};
 
 mod records;

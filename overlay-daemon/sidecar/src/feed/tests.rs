@@ -11,12 +11,12 @@ use axum::http::Request;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use overlay_client::Client;
 use overlay_client::testing::{ScriptedDaemon, Tripwire, message};
-use overlay_protocol::control::Operation;
+use overlay_protocol::control::{Follow, LaterOperation, parse};
 use overlay_protocol::counts::{Cause, Counts, Serial};
 use overlay_protocol::feeds::Topics;
 use overlay_protocol::frame::Frame;
 use overlay_protocol::identity::Incarnation;
-use overlay_protocol::record::{COUNTS_SINCE, Label, Progress, Reached, Record};
+use overlay_protocol::record::{Label, Progress, Reached, Record};
 use overlay_protocol::subscriber::{Position, Start, TableSizes};
 use tempfile::TempDir;
 use tokio::net::UnixListener;
@@ -58,13 +58,13 @@ impl Test {
         }
     }
 
-    /// Opens a reader that needs a new feed. Its daemon does not count, and only answers pings.
+    /// Opens a reader that needs a new feed. Its daemon is current, and only answers pings.
     async fn open(&mut self, topic: &str, start: Start) -> Reader {
         let opening = Reader::open(Arc::clone(&self.feeds), token().await, topics(topic), start);
         let accept = async {
             let mut daemon = ScriptedDaemon::new(self.listener.accept().await.unwrap().0);
             self.tasks.spawn(async move {
-                daemon.answer_hello_with(1, COUNTS_SINCE - 1).await;
+                accept_follow(&mut daemon, &progress(None, exact(1, 0))).await;
                 while let Some(request) = daemon.receive().await {
                     daemon.ok(&request, "").await;
                 }
@@ -73,13 +73,12 @@ impl Test {
         tokio::join!(opening, accept).0.unwrap()
     }
 
-    /// Accepts a subscription as a daemon that does not count.
-    async fn accept(&self) -> (ScriptedDaemon, Frame, Operation) {
+    /// Accepts a subscription as a daemon that is current.
+    async fn accept(&self) -> (ScriptedDaemon, Frame, Follow) {
         let mut daemon = ScriptedDaemon::new(self.listener.accept().await.unwrap().0);
-        daemon.answer_hello_with(1, COUNTS_SINCE - 1).await;
-        let (start, operation) = daemon.start().await;
-        daemon.ok(&start, "").await;
-        (daemon, start, operation)
+        let start = accept_follow(&mut daemon, &progress(None, exact(1, 0))).await;
+        let Some(LaterOperation::Follow(follow)) = parse(&start.payload) else { panic!("not a subscription") };
+        (daemon, start, follow)
     }
 }
 
@@ -104,8 +103,8 @@ async fn a_reader_resumes_after_a_panic_of_its_feed() {
     tripwire.tripped().await;
 
     let replay = async {
-        let (mut daemon, start, operation) = test.accept().await;
-        assert!(matches!(operation, Operation::Subscribe { since_ms: Some(_), .. }), "{operation:?}");
+        let (mut daemon, start, follow) = test.accept().await;
+        assert!(follow.since_ms.is_some(), "{follow:?}");
         daemon.push(&start, &message(1, b"lost with the task")).await;
         daemon
     };
@@ -176,9 +175,9 @@ fn numbered(origin: u64, number: u64, message: &Record) -> Record {
     Record::Numbered(Label { serial, continues: false }, message.encode())
 }
 
-/// Accepts a subscription as a daemon that counts.
-async fn accept_counting(daemon: &mut ScriptedDaemon, answer: &Record) -> Frame {
-    daemon.answer_hello_with(1, COUNTS_SINCE).await;
+/// Accepts a subscription with this answer.
+async fn accept_follow(daemon: &mut ScriptedDaemon, answer: &Record) -> Frame {
+    daemon.answer_hello(1).await;
     let start = daemon.receive().await.unwrap();
     daemon.ok(&start, answer.encode()).await;
     start
@@ -201,7 +200,7 @@ async fn more_replays_than_sessions_take_turns() {
         for origin in 1.. {
             let mut daemon = ScriptedDaemon::new(listener.accept().await.unwrap().0);
             sessions.spawn(async move {
-                let start = accept_counting(&mut daemon, &progress(Some(Cause::Partition), exact(origin, 1))).await;
+                let start = accept_follow(&mut daemon, &progress(Some(Cause::Partition), exact(origin, 1))).await;
                 daemon.push(&start, &numbered(origin, 2, &message(1, b"new"))).await;
                 while let Some(ping) = daemon.receive().await {
                     daemon.ok(&ping, "").await;
@@ -231,12 +230,7 @@ async fn more_replays_than_sessions_take_turns() {
 async fn a_reader_gets_a_message_that_its_feed_had_before_it_joined() {
     let test = Test::new();
     let open = async |start| Reader::open(Arc::clone(&test.feeds), token().await, topics("news"), start).await.unwrap();
-    let accept = async {
-        let mut daemon = ScriptedDaemon::new(test.listener.accept().await.unwrap().0);
-        let start = accept_counting(&mut daemon, &progress(None, exact(1, 0))).await;
-        (daemon, start)
-    };
-    let (mut first, (mut daemon, start)) = tokio::join!(open(Start::Now), accept);
+    let (mut first, (mut daemon, start, _)) = tokio::join!(open(Start::Now), test.accept());
     // Nobody else has had this message, and its publisher repeats it once the counts are exact again.
     daemon.push(&start, &message(1, b"repeated")).await;
     daemon.push(&start, &progress(None, exact(1, 1))).await;

@@ -189,8 +189,7 @@ impl Feed {
         let admission = watch::Sender::new(Admission::Unanswered);
         let state = Arc::new(State { buffer: Mutex::new(buffer), demand: Notify::new(), admission });
         let replay_from = (!is_live).then(|| position.clone());
-        let in_doubt_since =
-            if doubt.cause == Cause::OlderPeer { sessions.clock.unix_ms() } else { doubt.since_unix_ms };
+        let in_doubt_since = doubt.since_unix_ms;
         let receiver =
             Receiver { state: Arc::clone(&state), sessions: Arc::clone(sessions), start, position, in_doubt_since };
         let mut task = JoinSet::new();

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
-use overlay_client::{AnySession, Client, SessionError, TokenFile};
+use overlay_client::{AnySession, Client, TokenFile};
 use overlay_core::members::MeshView;
 use overlay_protocol::control::LaterOperation;
 use overlay_service::terminal::escape;
@@ -157,10 +157,6 @@ impl Source {
             Ok(answer) => {
                 self.session = Some(session);
                 Ok(answer)
-            }
-            Err(CliError::Session(SessionError::Rejected(rejection))) if rejection.code == 400 => {
-                let advice = "this daemon is older than 0.7: ask a newer one, or use `overlay-daemon status`";
-                Err(CliError::Failed(advice.to_owned()))
             }
             Err(error) => Err(error.with_token_file(&self.token_file)),
         }

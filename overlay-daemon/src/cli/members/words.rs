@@ -93,7 +93,7 @@ impl Condition {
             Self::Trouble(Trouble::Unready) => "`overlay-daemon status` shows the condition that fails.",
             Self::Trouble(Trouble::Other) => "a newer `overlay-daemon members` can say why.",
             Self::Throttling => "publishers wait or get 429 there. Its `status` lists the heaviest.",
-            Self::Reachable => "the rest is unknown. It is just starting, or is older than 0.7.",
+            Self::Reachable => "the rest is unknown. It is just starting.",
             Self::Left | Self::Leaving | Self::Unknown | Self::Alive => return None,
         })
     }

@@ -1,6 +1,6 @@
-//! Subscriptions at a daemon that counts.
+//! The counts and the doubt of subscriptions.
 
-use overlay_protocol::control::{Follow, LaterOperation, parse};
+use overlay_protocol::control::{LaterOperation, parse};
 use overlay_protocol::counts::{Cause, Counts, Serial};
 use overlay_protocol::record::{Label, Progress, Reached, Record};
 
@@ -12,15 +12,14 @@ fn serial(number: u64) -> Serial {
     Serial { origin: ORIGIN.daemon, number }
 }
 
-fn progress(cause: Option<Cause>, count: u64) -> Record {
+pub(super) fn progress(cause: Option<Cause>, count: u64) -> Record {
     let reached = Reached::Counts { counts: Counts::from_iter([serial(count)]), is_exact: true };
     Record::Progress(Progress { doubt: cause.map(|cause| (cause, 0)), reached })
 }
 
 impl Test {
-    async fn accept_follow(&self, answer: Record) -> (ScriptedDaemon, Frame, Follow) {
-        let mut daemon = ScriptedDaemon::new(self.listener.accept().await.unwrap().0);
-        daemon.answer_hello_with(4, COUNTS_SINCE).await;
+    pub(super) async fn accept_follow(&self, answer: Record) -> (ScriptedDaemon, Frame, Follow) {
+        let mut daemon = self.accept().await;
         let start = daemon.receive().await.unwrap();
         let LaterOperation::Follow(follow) = parse(&start.payload).unwrap() else { panic!("another operation") };
         daemon.ok(&start, answer.encode()).await;

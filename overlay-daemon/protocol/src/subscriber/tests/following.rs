@@ -1,7 +1,7 @@
 //! A subscription and what its daemons send.
 
 use super::*;
-use crate::control::{Follow, LaterOperation, Operation, START_DELAY_MS, parse};
+use crate::control::{Follow, LaterOperation, START_DELAY_MS, parse};
 use crate::subscriber::flows::{FlowMessage, Flows, Novelty};
 
 const DAEMON: Option<Incarnation> = Some(Incarnation(1));
@@ -20,7 +20,7 @@ fn new(start: Start) -> SubscriptionState {
 
 /// Begins a session, in which the daemon gives this answer. Returns what the subscription has asked for.
 fn connect(subscription: &mut SubscriptionState, daemon: Option<Incarnation>, answer: &Record, ms: u64) -> Follow {
-    let LaterOperation::Follow(follow) = parse(&subscription.request(daemon, COUNTS_SINCE, at(ms))).unwrap() else {
+    let LaterOperation::Follow(follow) = parse(&subscription.request(daemon, at(ms))).unwrap() else {
         panic!("another operation")
     };
     subscription.handle_answer(answer.encode(), at(ms)).unwrap();
@@ -37,11 +37,10 @@ fn current() -> SubscriptionState {
     subscription
 }
 
-fn at_older_daemon(start: Start) -> SubscriptionState {
+/// A subscription that has begun at a daemon which is still starting.
+fn uncounted(start: Start) -> SubscriptionState {
     let mut subscription = new(start);
-    let request = subscription.request(DAEMON, COUNTS_SINCE - 1, at(0));
-    assert!(matches!(parse(&request), Some(Operation::Subscribe { .. })));
-    subscription.handle_answer(Bytes::new(), at(0)).unwrap();
+    connect(&mut subscription, DAEMON, &progress(Some(Cause::Starting), Reached::Uncounted), 0);
     subscription
 }
 
@@ -157,8 +156,8 @@ fn the_position_passes_a_message_only_when_it_is_handed_out() {
 fn each_message_comes_once_or_is_reported_once() {
     // The empty text is no valid topic, so `gap("")` is a gap on any topic.
     let gap = |topic: &str| Record::Gap { missed: 0, topic: topic.parse().ok() };
-    // The last column is what a subscription hands out at an older daemon, if that differs.
-    for (records, expected, expected_at_older) in [
+    // The last column is what a subscription hands out without counts, if that differs.
+    for (records, expected, expected_uncounted) in [
         (vec![message(5), message(6), message(5), message(9), message(7)], "5 6 gap2 9", None),
         (vec![message(1), gap("news"), message(4), message(6)], "1 gap0 4 gap1 6", None),
         (vec![message(1), gap(""), message(2), message(4)], "1 gap0 2 gap1 4", None),
@@ -167,7 +166,7 @@ fn each_message_comes_once_or_is_reported_once() {
         (vec![message(1), gap(""), message(4), message(3)], "1 gap0 4 gap0", Some("1 gap0 4")),
     ] {
         assert_eq!(send(&mut current(), &records, 0), expected);
-        assert_eq!(send(&mut at_older_daemon(Start::Now), &records, 0), expected_at_older.unwrap_or(expected));
+        assert_eq!(send(&mut uncounted(Start::Now), &records, 0), expected_uncounted.unwrap_or(expected));
     }
 }
 
@@ -185,19 +184,11 @@ fn the_least_recent_flow_is_evicted() {
 }
 
 #[test]
-fn an_older_daemon_drops_the_counts() {
-    let mut subscription = at_older_daemon(Start::After(exact_position(&[(1, 5)])));
-    assert_eq!(counts_and_exactness(&subscription), (None, false));
-    assert_eq!(cause_at(&mut subscription, 0), Some(Cause::OlderPeer));
-}
-
-#[test]
-fn the_time_advances_only_while_the_subscription_is_current_or_cannot_be() {
+fn the_time_advances_only_while_the_subscription_is_current() {
     let origin = Origin { time_ms: EPOCH + 70_000, ..ORIGIN };
     let late = Record::Message { origin, envelope: envelope(1, b""), payload: Bytes::new() };
     for (cause, reached, advances) in [
         (None, reached(&[(1, 0)]), true),
-        (Some(Cause::OlderPeer), Reached::Uncounted, true),
         (None, Reached::Uncounted, false),
         (Some(Cause::Partition), Reached::Unchanged, false),
         (Some(Cause::Behind), Reached::Unchanged, false),
@@ -236,39 +227,34 @@ fn doubts_that_a_restart_causes_are_reported_late_and_others_at_once() {
 
 #[test]
 fn a_quick_reconnect_says_nothing_and_a_slow_one_does() {
-    for mut subscription in [current(), at_older_daemon(Start::Now)] {
-        let before = cause_at(&mut subscription, 0);
-        subscription.handle_disconnected(at(100));
-        connect(&mut subscription, DAEMON, &progress(Some(Cause::Behind), Reached::Unchanged), 900);
-        assert_eq!(cause_at(&mut subscription, 1_599), before);
-        assert_eq!(subscription.poll_timeout(), Some(Millis(1_600)));
-        send(&mut subscription, &[progress(None, Reached::Unchanged)], 1_599);
-        assert_eq!(cause_at(&mut subscription, 2_000), None);
-        subscription.handle_disconnected(at(3_000));
-        assert_eq!(cause_at(&mut subscription, 4_500), Some(Cause::Disconnected));
-        assert_eq!(subscription.doubt().unwrap().since_unix_ms, EPOCH + 1_599);
-        assert_eq!(subscription.poll_timeout(), None);
-    }
+    let mut subscription = current();
+    subscription.handle_disconnected(at(100));
+    connect(&mut subscription, DAEMON, &progress(Some(Cause::Behind), Reached::Unchanged), 900);
+    assert_eq!(cause_at(&mut subscription, 1_599), None);
+    assert_eq!(subscription.poll_timeout(), Some(Millis(1_600)));
+    send(&mut subscription, &[progress(None, Reached::Unchanged)], 1_599);
+    assert_eq!(cause_at(&mut subscription, 2_000), None);
+    subscription.handle_disconnected(at(3_000));
+    assert_eq!(cause_at(&mut subscription, 4_500), Some(Cause::Disconnected));
+    assert_eq!(subscription.doubt().unwrap().since_unix_ms, EPOCH + 1_599);
+    assert_eq!(subscription.poll_timeout(), None);
 }
 
 #[test]
-fn silence_lasts_until_a_new_session_or_any_frame_of_an_older_daemon() {
-    for (mut subscription, after_frame) in
-        [(current(), Cause::Disconnected), (at_older_daemon(Start::Now), Cause::OlderPeer)]
-    {
-        subscription.handle_pong(Millis(1_000), at(1_000));
-        assert_eq!(subscription.poll_timeout(), Some(Millis(8_500)));
-        assert_ne!(cause_at(&mut subscription, 8_499), Some(Cause::Disconnected));
-        subscription.handle_timeout(at(8_500));
-        assert_eq!(subscription.doubt(), Some(Doubt { cause: Cause::Disconnected, since_unix_ms: EPOCH + 1_000 }));
-        assert!(subscription.wants_another_daemon() && subscription.poll_timeout().is_none());
-        subscription.handle_activity(at(9_000));
-        assert_eq!(cause_at(&mut subscription, 9_000), Some(after_frame));
-        let held_back = subscription.handle_event(progress(None, Reached::Unchanged).encode(), at(9_000));
-        assert_eq!(held_back.err(), (after_frame == Cause::Disconnected).then_some(InvalidEvent::Stale));
-        connect(&mut subscription, DAEMON, &progress(None, Reached::Unchanged), 9_000);
-        assert!(subscription.doubt().is_none() && !subscription.wants_another_daemon());
-    }
+fn silence_lasts_until_a_new_session() {
+    let mut subscription = current();
+    subscription.handle_pong(Millis(1_000), at(1_000));
+    assert_eq!(subscription.poll_timeout(), Some(Millis(8_500)));
+    assert_ne!(cause_at(&mut subscription, 8_499), Some(Cause::Disconnected));
+    subscription.handle_timeout(at(8_500));
+    assert_eq!(subscription.doubt(), Some(Doubt { cause: Cause::Disconnected, since_unix_ms: EPOCH + 1_000 }));
+    assert!(subscription.wants_another_daemon() && subscription.poll_timeout().is_none());
+    subscription.handle_activity(at(9_000));
+    assert_eq!(cause_at(&mut subscription, 9_000), Some(Cause::Disconnected));
+    let held_back = subscription.handle_event(progress(None, Reached::Unchanged).encode(), at(9_000));
+    assert_eq!(held_back, Err(InvalidEvent::Stale));
+    connect(&mut subscription, DAEMON, &progress(None, Reached::Unchanged), 9_000);
+    assert!(subscription.doubt().is_none() && !subscription.wants_another_daemon());
 }
 
 #[test]
@@ -290,7 +276,7 @@ fn only_a_timely_answer_keeps_a_subscription_current() {
 #[test]
 fn a_late_answer_to_the_request_makes_no_subscription_current() {
     let mut subscription = new(Start::Now);
-    subscription.request(DAEMON, COUNTS_SINCE, at(0));
+    subscription.request(DAEMON, at(0));
     subscription.handle_answer(progress(None, Reached::Unchanged).encode(), at(9_000)).unwrap();
     assert_eq!(subscription.doubt().map(|doubt| doubt.cause), Some(Cause::Behind));
 }
@@ -302,7 +288,7 @@ fn a_saved_position_is_not_current_until_a_daemon_says_so() {
     let follow = connect(&mut subscription, DAEMON, &progress(Some(Cause::Behind), Reached::Unchanged), 0);
     assert_eq!(follow.counts, Some(counts(&[(1, 5)])));
     assert_eq!(cause_at(&mut subscription, 0), Some(Cause::Behind));
-    subscription.request(DAEMON, COUNTS_SINCE, at(0));
+    subscription.request(DAEMON, at(0));
     assert_eq!(subscription.handle_answer(Bytes::new(), at(0)), Err(InvalidEvent::Record));
 }
 

@@ -8,8 +8,7 @@
 //! - `Mode::Changing` opens a stream without keys. The daemon's first update says that it accepts the token. The client
 //!   then adds and removes interests, one change at a time, and the daemon sends their entries and all later changes.
 //! - `Mode::Fixed` names all keys in its request, so a further interest needs a new session. The shell uses it if the
-//!   keys never change, if the daemon is older than version 0.4, or if the daemon has no room for the names of all
-//!   keys.
+//!   keys never change, or if the daemon has no room for the names of all keys.
 //!
 //! A mirror is *up to date* when its daemon knows all loaded interests, and has nothing more to send. Only then is it
 //! as current as that daemon. Answers use the standing of the last such moment, so they stay the same while a new

@@ -12,7 +12,7 @@ use crate::values::records::client_record::{KeyChange, MAX_CHANGED_KEYS, Update}
 /// How a session tells its daemon the keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// The session adds and removes keys at any time. That needs a daemon of version 0.4 or later.
+    /// The session adds and removes keys at any time.
     #[default]
     Changing,
     /// The session names its keys once, in the START frame that opens its stream. A further key needs a new session.

@@ -246,7 +246,7 @@ fn a_change_wakes_only_the_readers_of_its_key() {
 }
 
 #[test]
-fn an_older_daemon_is_asked_for_the_prefixes_of_the_token_if_the_keys_are_too_many() {
+fn a_fixed_session_asks_for_the_prefixes_of_the_token_if_the_keys_are_too_many() {
     let mut view = View::default();
     let id = add_accepted_mirror(&mut view, &["a/*", "b/*"], DAEMON);
     for number in 0..65 {

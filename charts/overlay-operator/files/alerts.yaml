@@ -38,12 +38,10 @@ groups:
         annotations:
           summary: Mesh {{ or $labels.exported_namespace $labels.namespace }}/{{ $labels.name }} has no ready daemon.
           description: Applications cannot connect. kubectl get overlaynode -n {{ or $labels.exported_namespace $labels.namespace }} {{ $labels.name }} shows why.
-      # Daemons of version 0.2 go on counting removed peers. But they have overlay_inflight only for each real one, and for "other".
       - alert: OverlayMeshPartitioned
         expr: |
           count by (namespace, overlay_rustyonions_io_name) (
             overlay_peers_connected < overlay_peers_configured
-            unless overlay_peers_connected >= count without (peer) (overlay_inflight) - 1
           )
           unless on (namespace, overlay_rustyonions_io_name)
           label_replace(overlay_operator_overlaynode_ready == 0, "overlay_rustyonions_io_name", "$1", "name", "(.+)")
@@ -56,8 +54,8 @@ groups:
       - alert: OverlayDaemonsNotCurrent
         expr: |
           count by (namespace, overlay_rustyonions_io_name) (
-            max by (namespace, pod, overlay_rustyonions_io_name) (overlay_not_current{reason!="older_peer"}) > 0
-            and max by (namespace, pod, overlay_rustyonions_io_name) (overlay_not_current{reason!="older_peer"} offset 1m) > 0
+            max by (namespace, pod, overlay_rustyonions_io_name) (overlay_not_current) > 0
+            and max by (namespace, pod, overlay_rustyonions_io_name) (overlay_not_current offset 1m) > 0
           )
         for: 4m
         labels: { severity: warning }
@@ -145,13 +143,10 @@ groups:
           summary: Daemons of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} have no memory for further sessions.
           description: New sidecars may find no daemon. Raise spec.limits.memory and spec.resources, or add replicas.
       # Clients retry after a 429, so bursts are normal. These two alerts need throttling for over half of the time.
-      # Daemons before version 0.8 only count rejections. For them, a pause of two minutes resets the alert.
       - alert: OverlayRequestsThrottled
         expr: |
           sum by (namespace, overlay_rustyonions_io_name) (
             avg_over_time(overlay_requests_throttled_time_ratio[2m]) > 0.5
-            or rate(overlay_rejected_total{reason="quota"}[2m]) > 0
-            unless ignoring (reason) avg_over_time(overlay_requests_throttled_time_ratio[2m])
           )
         for: 15m
         labels: { severity: warning }
@@ -162,8 +157,6 @@ groups:
         expr: |
           sum by (namespace, overlay_rustyonions_io_name) (
             avg_over_time(overlay_gossip_throttled_time_ratio[2m]) > 0.5
-            or rate(overlay_gossip_throttled_total[2m]) > 0
-            unless ignoring (bottleneck) avg_over_time(overlay_gossip_throttled_time_ratio[2m])
           )
         for: 10m
         labels: { severity: warning }
@@ -257,14 +250,12 @@ groups:
         annotations:
           summary: The content of a large value of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} is lost.
           description: Its readers get 503. Set the value again, or delete it.
-      # Tombstones are evicted for values, except in daemons of version 0.3, which don't say how much they take.
+      # Tombstones are evicted for values, so they don't count.
       - alert: OverlayValuesRefused
         expr: |
           max by (namespace, overlay_rustyonions_io_name) (
             (overlay_value_bytes - overlay_value_tombstone_bytes) / overlay_value_bytes_limit > 0.9
             or overlay_values / overlay_value_keys_limit > 0.9
-            or (overlay_value_bytes / overlay_value_bytes_limit > 0.9 unless overlay_value_tombstone_bytes)
-            or ((overlay_values + overlay_value_tombstones) / overlay_value_keys_limit > 0.9 unless overlay_value_tombstone_bytes)
             or increase(overlay_value_capacity_refusals_total[5m]) > 0
             or overlay_values_wrong_clock > 0
           )
@@ -309,14 +300,14 @@ groups:
           summary: A subscriber in pod {{ $labels.namespace }}/{{ $labels.pod }} was told of a gap.
           description: It reads too slowly, was away for too long, or the mesh has lost messages or cannot rule that out.
       - alert: OverlaySubscriptionsNotCurrent
-        expr: sum by (namespace, pod) (overlay_sidecar_subscriptions_not_current{reason!="older_peer"}) > 0
+        expr: sum by (namespace, pod) (overlay_sidecar_subscriptions_not_current) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: Subscriptions in pod {{ $labels.namespace }}/{{ $labels.pod }} may lack messages.
           description: The application may act on stale data. The log of the container overlay-sidecar says since when and why.
       - alert: OverlayFollowersCutOff
-        expr: sum by (namespace, pod) (overlay_sidecar_sessions_not_current{reason!="older_peer"}) > 0
+        expr: sum by (namespace, pod) (overlay_sidecar_sessions_not_current) > 0
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -218,20 +218,6 @@ tests:
       - { expr: *Shedding, eval_time: 29m, exp_samples: [] } # not for long enough
       - { expr: *Shedding, eval_time: 40m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *Shedding, eval_time: 60m, exp_samples: [] } # gone
-  - name: OverlayGossipThrottled
-    interval: 1m
-    input_series:
-      - series: overlay_gossip_throttled_total{namespace="shop",overlay_rustyonions_io_name="mesh",bottleneck="mesh"}
-        values: 0+0x20 0+1x20 stale
-      - series: overlay_gossip_throttled_total{namespace="shop",overlay_rustyonions_io_name="bursts",bottleneck="links"}
-        values: 0+0x4 90+0x4 180+0x4 270+0x4 360+0x4 450+0x4 540+0x4 630+0x4 720+0x4
-    promql_expr_test:
-      - expr: &GossipThrottled count(ALERTS{alertname="OverlayGossipThrottled",alertstate="firing",namespace!=""})
-        eval_time: 20m
-        exp_samples: [] # well
-      - { expr: *GossipThrottled, eval_time: 29m, exp_samples: [] } # not for long enough
-      - { expr: *GossipThrottled, eval_time: 40m, exp_samples: [{ value: 1 }] } # wrong
-      - { expr: *GossipThrottled, eval_time: 60m, exp_samples: [] } # gone
   - name: OverlayGossipThrottled goes by time, and ignores a burst each minute
     interval: 1m
     input_series:
@@ -244,26 +230,12 @@ tests:
       - series: overlay_gossip_throttled_total{namespace="shop",overlay_rustyonions_io_name="bursts",pod="bursts-0",bottleneck="links"}
         values: 0+900x60
     promql_expr_test:
-      - { expr: *GossipThrottled, eval_time: 20m, exp_samples: [] } # well
+      - expr: &GossipThrottled count(ALERTS{alertname="OverlayGossipThrottled",alertstate="firing",namespace!=""})
+        eval_time: 20m
+        exp_samples: [] # well
       - { expr: *GossipThrottled, eval_time: 29m, exp_samples: [] } # not for long enough
       - { expr: *GossipThrottled, eval_time: 40m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *GossipThrottled, eval_time: 60m, exp_samples: [] } # gone
-  - name: OverlayRequestsThrottled
-    interval: 1m
-    input_series:
-      - series: overlay_rejected_total{namespace="shop",overlay_rustyonions_io_name="mesh",reason="quota"}
-        values: 0+0x20 0+1x20 stale
-      - series: overlay_rejected_total{namespace="shop",overlay_rustyonions_io_name="mesh",reason="auth"}
-        values: 0+1x60
-      - series: overlay_rejected_total{namespace="shop",overlay_rustyonions_io_name="bursts",reason="quota"}
-        values: 0+0x4 90+0x4 180+0x4 270+0x4 360+0x4 450+0x4 540+0x4 630+0x4 720+0x4
-    promql_expr_test:
-      - expr: &RequestsThrottled count(ALERTS{alertname="OverlayRequestsThrottled",alertstate="firing",namespace!=""})
-        eval_time: 20m
-        exp_samples: [] # well
-      - { expr: *RequestsThrottled, eval_time: 35m, exp_samples: [] } # not for long enough
-      - { expr: *RequestsThrottled, eval_time: 40m, exp_samples: [{ value: 1 }] } # wrong
-      - { expr: *RequestsThrottled, eval_time: 60m, exp_samples: [] } # gone
   - name: OverlayRequestsThrottled goes by time, and ignores a burst each minute
     interval: 1m
     input_series:
@@ -276,7 +248,9 @@ tests:
       - series: overlay_rejected_total{namespace="shop",overlay_rustyonions_io_name="bursts",pod="bursts-0",reason="quota"}
         values: 0+900x60
     promql_expr_test:
-      - { expr: *RequestsThrottled, eval_time: 20m, exp_samples: [] } # well
+      - expr: &RequestsThrottled count(ALERTS{alertname="OverlayRequestsThrottled",alertstate="firing",namespace!=""})
+        eval_time: 20m
+        exp_samples: [] # well
       - { expr: *RequestsThrottled, eval_time: 35m, exp_samples: [] } # not for long enough
       - { expr: *RequestsThrottled, eval_time: 40m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *RequestsThrottled, eval_time: 60m, exp_samples: [] } # gone
@@ -350,21 +324,6 @@ tests:
         exp_samples: [] # well
       - { expr: *Tombstones, eval_time: 35m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *Tombstones, eval_time: 60m, exp_samples: [] } # gone
-  - name: OverlayValuesRefused counts the tombstones of version 0.3
-    interval: 1m
-    input_series:
-      - series: overlay_values{namespace="shop",overlay_rustyonions_io_name="mesh"}
-        values: 5+0x40 stale
-      - series: overlay_value_keys_limit{namespace="shop",overlay_rustyonions_io_name="mesh"}
-        values: 100+0x40 stale
-      - series: overlay_value_tombstones{namespace="shop",overlay_rustyonions_io_name="mesh"}
-        values: 0+0x20 90+0x19 stale
-    promql_expr_test:
-      - expr: &OldTombstones count(ALERTS{alertname="OverlayValuesRefused",alertstate="firing",namespace!=""})
-        eval_time: 15m
-        exp_samples: [] # well
-      - { expr: *OldTombstones, eval_time: 35m, exp_samples: [{ value: 1 }] } # wrong
-      - { expr: *OldTombstones, eval_time: 60m, exp_samples: [] } # gone
   - name: OverlayValuesRefused when writes keep finding no room
     interval: 1m
     input_series:
@@ -524,8 +483,6 @@ tests:
         values: 0+0x20 1+0x16 0+0x3 stale
       - series: overlay_sidecar_sessions_not_current{namespace="shop",pod="cart",reason="isolated"}
         values: 0+0x37 1+0x3 stale
-      - series: overlay_sidecar_sessions_not_current{namespace="shop",pod="upgrade",reason="older_peer"}
-        values: 1+0x60
       - series: overlay_sidecar_sessions_not_current{namespace="shop",pod="restarts",reason="disconnected"}
         values: 0+0x13 1 1 0 1 1 0 1 0
     promql_expr_test:
@@ -667,16 +624,6 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples: [{ labels: '{alertname="OverlayMeshNotReady"}', value: 1 }]
-  - name: a removed peer that a daemon of version 0.2 still counts is no partition
-    interval: 1m
-    input_series:
-      - { series: 'overlay_peers_configured{namespace="shop",overlay_rustyonions_io_name="mesh"}', values: 2+0x40 }
-      - { series: 'overlay_peers_connected{namespace="shop",overlay_rustyonions_io_name="mesh"}', values: 1+0x20 0+0x20 }
-      - { series: 'overlay_inflight{namespace="shop",overlay_rustyonions_io_name="mesh",peer="mesh-1"}', values: 0+0x40 }
-      - { series: 'overlay_inflight{namespace="shop",overlay_rustyonions_io_name="mesh",peer="other"}', values: 0+0x40 }
-    promql_expr_test:
-      - { expr: *MeshPartitioned, eval_time: 20m, exp_samples: [] }
-      - { expr: *MeshPartitioned, eval_time: 40m, exp_samples: [{ value: 1 }] }
   - name: a ready mesh does not hide another with its name, where Prometheus renames their label namespace
     interval: 1m
     input_series:
@@ -692,17 +639,6 @@ tests:
             exp_annotations:
               summary: Mesh b/mesh has no ready daemon.
               description: Applications cannot connect. kubectl get overlaynode -n b mesh shows why.
-  - name: an older peer raises no alert
-    interval: 1m
-    input_series:
-      - series: overlay_not_current{namespace="shop",overlay_rustyonions_io_name="mesh",pod="mesh-0",reason="older_peer"}
-        values: 1+0x30
-      - series: overlay_sidecar_subscriptions_not_current{namespace="shop",overlay_rustyonions_io_name="mesh",pod="app",reason="older_peer"}
-        values: 2+0x30
-    promql_expr_test:
-      - expr: count(ALERTS{alertname=~".*NotCurrent"})
-        eval_time: 30m
-        exp_samples: []
   - name: a rolling restart and scaling raise no alert, although one pod after another is not current
     interval: 1m
     input_series:

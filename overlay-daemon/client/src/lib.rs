@@ -37,8 +37,9 @@
 //!
 //! Underneath is a [`Session`], which speaks OAP/1 as `docs/client-protocol.md` describes it.
 //!
-//! A program for a released version of this crate compiles with every later one. That includes the types of other
-//! crates that it exposes, but nothing else in those crates, and no item that this documentation hides.
+//! A program for the last release of this crate compiles with this one, unless the upgrade notes name a step. That
+//! includes the types of other crates that it exposes, but nothing else in those crates, and no item that this
+//! documentation hides. The client works with the daemons of its own release, and of the one before and after it.
 
 mod timeouts;
 mod retry;

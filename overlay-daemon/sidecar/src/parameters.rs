@@ -17,7 +17,7 @@ const MAX_TOPICS: usize = 65_536;
 /// Libraries add these by themselves: `padding` for old browsers, the others against caches. Any other unknown
 /// parameter is refused, since a misspelt `since` or `after` would lose messages silently.
 pub(super) const IGNORED: [&str; 3] = ["padding", "_", "r"];
-/// Such a topic has U+FFFD in it. That is no error, since version 0.1 served the other topics.
+/// Such a topic has U+FFFD in it. That is no error, so that the other topics are served.
 const NOT_UTF8: &str = "a topic is not percent-encoded UTF-8, and gets no messages";
 /// Users of MQTT and NATS mean a wildcard, but Socket.IO has such names.
 const NO_WILDCARD: &str = "'#', '>' and '+' are no wildcards here, and match only themselves: end a prefix with '*'. For example, write a.* in place of a.>";

@@ -35,20 +35,13 @@ const MAX_REPORT: usize = 64 << 20;
 struct Report {
     daemon: DaemonReport,
     ready: bool,
-    #[serde(default)]
     conditions: Vec<ConditionReport>,
-    /// Daemons before version 0.3 don't say it.
-    #[serde(default)]
-    current: Option<bool>,
-    #[serde(default)]
+    current: bool,
     doubt: Option<CauseReport>,
-    #[serde(default)]
     throttling: Option<CauseReport>,
-    #[serde(default)]
     peers: Vec<PeerReport>,
     #[serde(default)]
     applications: Vec<ApplicationReport>,
-    #[serde(default)]
     sessions: Vec<SessionReport>,
     messages: MessagesReport,
     #[serde(default)]
@@ -63,9 +56,7 @@ struct DaemonReport {
     identity: String,
     incarnation: String,
     version: String,
-    #[serde(default)]
     certificate_expires_ms: Option<u64>,
-    #[serde(default)]
     token_expires_ms: Option<u64>,
 }
 
@@ -73,7 +64,6 @@ struct DaemonReport {
 struct ConditionReport {
     name: String,
     ok: bool,
-    #[serde(default)]
     reason: Option<String>,
 }
 
@@ -115,25 +105,20 @@ struct SessionReport {
     kind: String,
     peer: Option<String>,
     /// The name of a daemon that is not configured as a peer.
-    #[serde(default)]
     daemon: Option<String>,
-    #[serde(default)]
     application: Option<String>,
-    /// Daemons before version 0.8 leave out this member and the next two.
     address: Option<String>,
-    published: Option<Volume>,
-    recently_published: Option<Volume>,
+    published: Volume,
+    recently_published: Volume,
     identity: String,
     state: String,
     direction: String,
-    #[serde(default)]
     transport: String,
     group: String,
     age_ms: u64,
     idle_ms: u64,
     queued_frames: u64,
     streams: u64,
-    #[serde(default)]
     lag_ms: u64,
 }
 
@@ -142,7 +127,6 @@ struct SessionReport {
 struct MessagesReport {
     held: u64,
     bytes: u64,
-    #[serde(default)]
     history_ms: u64,
 }
 
@@ -255,9 +239,7 @@ fn table(report: &Report, unix_ms: u64) -> String {
             let _ = writeln!(out, "  {name:<11}  {}", expiry(expires, unix_ms));
         }
     }
-    if let Some(currency) = currency(report) {
-        let _ = writeln!(out, "  current      {currency}");
-    }
+    let _ = writeln!(out, "  current      {}", currency(report));
     if let Some(cause) = &report.throttling {
         let _ = writeln!(out, "  throttling   {}", cause.text());
     }
@@ -339,22 +321,22 @@ fn table(report: &Report, unix_ms: u64) -> String {
 
 /// Writes the table of clients, with those first that have lately published the most.
 fn clients(out: &mut String, sessions: &[SessionReport]) {
-    let has_published = |session: &SessionReport| session.published.is_some_and(|total| total.messages > 0);
+    let has_published = |session: &SessionReport| session.published.messages > 0;
     let mut clients: Vec<_> =
         sessions.iter().filter(|session| session.kind == "client" || has_published(session)).collect();
     clients.sort_by_key(|session| Reverse((session.recently_published, session.published)));
     let row = |session: &SessionReport| {
-        let recent = session.recently_published?;
-        Some(vec![
+        let recent = session.recently_published;
+        vec![
             session.address.as_ref().unwrap_or(&session.kind).clone(),
             session.application.as_deref().unwrap_or("-").to_owned(),
             HumanBytes(recent.bytes).to_string(),
             recent.messages.to_string(),
-            HumanBytes(session.published?.bytes).to_string(),
+            HumanBytes(session.published.bytes).to_string(),
             session.id.to_string(),
-        ])
+        ]
     };
-    let rows: Vec<_> = clients.into_iter().filter_map(row).collect();
+    let rows: Vec<_> = clients.into_iter().map(row).collect();
     if !rows.is_empty() {
         columns(out, &["CLIENT", "APPLICATION", "RECENT BYTES", "RECENT MESSAGES", "TOTAL BYTES", "SESSION"], rows);
     }
@@ -381,13 +363,13 @@ fn columns(out: &mut String, headings: &[&str], rows: Vec<Vec<String>>) {
     let _ = writeln!(out, "\n{}", overlay_service::table::align(rows, 2).join("\n"));
 }
 
-/// Says whether the daemon is current, and if not, for how long and why. None if its report doesn't say.
-fn currency(report: &Report) -> Option<String> {
-    Some(match (report.current?, &report.doubt) {
+/// Says whether the daemon is current, and if not, for how long and why.
+fn currency(report: &Report) -> String {
+    match (report.current, &report.doubt) {
         (true, _) => "yes".to_owned(),
         (false, None) => "no".to_owned(),
         (false, Some(cause)) => format!("no, {}", cause.text()),
-    })
+    }
 }
 
 /// Says when a credential expires or has expired.

@@ -77,12 +77,12 @@ func read(body io.Reader) error {
 func handle(event map[string]string) {
 	lastID = cmp.Or(event["id"], lastID)
 	var content struct {
-		ID, Source, Subject, OverlayTopic, Detail string
-		Data                                      any
-		Base64                                    any `json:"data_base64"`
+		ID, Source, OverlayTopic, Detail string
+		Data                             any
+		Base64                           any `json:"data_base64"`
 	}
 	json.Unmarshal([]byte(event["data"]), &content)
-	topic := cmp.Or(content.OverlayTopic, content.Subject) // sidecars of version 0.1 send only the subject
+	topic := content.OverlayTopic
 	key := topic + " " + content.Source + " " + content.ID
 	data, _ := content.Data.(map[string]any)
 	switch {

@@ -21,7 +21,7 @@ pub(super) const SMALL: usize = 16;
 pub(super) const LARGE: usize = CHUNK_BYTES + 1_000;
 /// A publisher leaves a daemon that owes it an answer, and is silent for this long.
 const SILENCE_MS: u64 = 5_000;
-/// It also leaves one that has answered with 503, and has accepted nothing, for this long. As in version 0.7, a 429
+/// It also leaves one that has answered with 503, and has accepted nothing, for this long. A 429
 /// does not restart that time, so a flood keeps coming back as a new sender.
 const MAX_REFUSED_MS: u64 = 1_000;
 /// The pause after the end of a stream, if the daemon names none.

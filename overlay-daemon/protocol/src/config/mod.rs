@@ -38,8 +38,8 @@ pub const FORMAT: u32 = 1;
 /// The default of `overlay.listen` (C-6).
 pub const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9500);
 
-/// Instead of its `overlay.toml`, a daemon reads the last file that has one of these after that name. Earlier versions know
-/// fewer of them, and reject fields that they don't know: so one folder can serve all versions.
+/// Instead of its `overlay.toml`, a daemon reads the last file that has one of these after that name. Operators up to
+/// version 0.11 write them, and leave settings such as the quotas and `clients` out of `overlay.toml` itself.
 pub const NEWER_FILE_SUFFIXES: [&str; 2] = [".since-0.2", ".since-0.3"];
 
 /// The size of a daemon, which sets the defaults of its limits. Both profiles behave the same (P-3).
@@ -282,11 +282,10 @@ pub struct PeersConfig {
     /// The daemon's own name: in a cluster, that of its pod. 1 to 63 of `[a-z0-9.-]`.
     pub name: String,
     /// Those of this daemon and its peers that are being added to a running mesh. They accept nothing until the mesh has
-    /// met them, so their absence is no cause for doubt. Daemons before version 0.4 reject this field.
+    /// met them, so their absence is no cause for doubt.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub newcomers: Vec<String>,
-    /// Whether the second copy of each write must be outside this daemon's zone. Daemons before version 0.8 reject this
-    /// field, and so can't break the rule unnoticed.
+    /// Whether the second copy of each write must be outside this daemon's zone.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub exclude_own_zone: bool,
     /// The peers; at most [`MAX_PEERS`], with distinct names.
@@ -303,8 +302,7 @@ pub struct Peer {
     pub address: String,
     /// The identity that the peer's certificate must have. Identities below it are accepted too.
     pub identity: SpiffeId,
-    /// The transport to dial with. The peer may use any other to dial this daemon. TCP is not written, so that
-    /// older daemons can read the file.
+    /// The transport to dial with. The peer may use any other to dial this daemon. TCP is not written.
     #[serde(skip_serializing_if = "Transport::is_default")]
     pub transport: Transport,
 }
@@ -353,20 +351,6 @@ impl DaemonConfig {
     /// As [`Self::to_toml`].
     pub fn hash(&self) -> Result<String, toml::ser::Error> {
         Ok(short_hash(&self.to_toml()?))
-    }
-
-    /// The same without what daemons of version 0.2 don't know.
-    #[must_use]
-    pub fn for_version_0_2(&self) -> Self {
-        Self { values: Values::default(), ..self.clone() }
-    }
-
-    /// The [`Self::hash`] that a daemon of the first release reports for this file. It has one more setting.
-    ///
-    /// # Errors
-    /// As [`Self::to_toml`].
-    pub fn first_release_hash(&self) -> Result<String, toml::ser::Error> {
-        Ok(short_hash(&self.to_toml()?.replacen("\ndedupe_window_ms", "\nmax_hops = 16\ndedupe_window_ms", 1)))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The settings for objects. None is written unless it is set, since daemons of version 0.1 don't know them.
+//! The settings for objects. None is written unless it is set, as the hash of a configuration relies on.
 
 use std::path::PathBuf;
 

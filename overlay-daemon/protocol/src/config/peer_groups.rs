@@ -17,7 +17,7 @@ use serde::Serialize;
 use super::{Peer, PeersConfig};
 use crate::transport::Transport;
 
-/// The format of a peers file that may have `ordinals`. Daemons of version 0.1 reject it.
+/// The format of a peers file that may have `ordinals`.
 pub(super) const GROUPS_FORMAT: u32 = 2;
 /// Stands for a peer's name in its address and identity.
 pub(super) const PLACEHOLDER: &str = "{name}";
@@ -75,7 +75,7 @@ fn split_ordinal(name: &str) -> Option<(&str, u32)> {
 
 impl PeersConfig {
     /// Encodes the file with one entry for successive peers that differ only in their ordinals.
-    /// [`parse_peers`](super::parse_peers) returns an equal value for it, but not that of version 0.1.
+    /// [`parse_peers`](super::parse_peers) returns an equal value for it.
     ///
     /// # Errors
     /// As [`Self::to_toml`].

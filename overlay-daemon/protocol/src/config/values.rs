@@ -1,4 +1,4 @@
-//! The settings for values. None is written unless it is set, since daemons before version 0.3 don't know them.
+//! The settings for values. None is written unless it is set, as the hash of a configuration relies on.
 
 use serde::Serialize;
 

@@ -16,7 +16,7 @@ pub(super) const CONTENT_TYPE: &str = "datacontenttype";
 /// How subscribers get text that was published under a binary content type, and with that, the form of all messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum OctetStream {
-    /// As version 0.1: whatever is UTF-8 arrives in data, and a CloudEvent is the data of another event
+    /// Whatever is UTF-8 arrives in data, and a CloudEvent is the data of another event
     Text,
     /// The content type decides between data and data_base64, and a CloudEvent arrives as itself
     #[value(alias = "")]
@@ -28,7 +28,7 @@ pub enum OctetStream {
 pub(super) enum Data<'a> {
     Json(Cow<'a, RawValue>),
     /// JSON that was published with a byte order mark, and its exact bytes. CloudEvents allows only one of the two members,
-    /// but programs for version 0.3 read the second.
+    /// but some programs read the second.
     JsonAndBase64(Cow<'a, RawValue>, String),
     Text(Cow<'a, str>),
     Base64(String),

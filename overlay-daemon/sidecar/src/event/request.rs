@@ -1,6 +1,6 @@
 //! Turns the headers and the body of a request into a message.
 //!
-//! Version 0.1 looked neither at `ce-` headers nor into bodies. So what is no valid CloudEvent is an ordinary message,
+//! A publisher may use `ce-` headers for its own ends. So what is no valid CloudEvent is an ordinary message,
 //! and headers that don't fit are left out. The publisher gets a warning, not an error.
 
 use axum::body::Bytes;

@@ -73,10 +73,10 @@ impl Test {
         tokio::join!(opening, accept).0.unwrap()
     }
 
-    /// Accepts a subscription as a daemon that is current.
-    async fn accept(&self) -> (ScriptedDaemon, Frame, Follow) {
+    /// Accepts a subscription as a daemon that is current, or else has this doubt.
+    async fn accept(&self, cause: Option<Cause>) -> (ScriptedDaemon, Frame, Follow) {
         let mut daemon = ScriptedDaemon::new(self.listener.accept().await.unwrap().0);
-        let start = accept_follow(&mut daemon, &progress(None, exact(1, 0))).await;
+        let start = accept_follow(&mut daemon, &progress(cause, exact(1, 0))).await;
         let Some(LaterOperation::Follow(follow)) = parse(&start.payload) else { panic!("not a subscription") };
         (daemon, start, follow)
     }
@@ -96,14 +96,14 @@ async fn token() -> BearerToken {
 async fn a_reader_resumes_after_a_panic_of_its_feed() {
     let test = Test::new();
     let opening = Reader::open(Arc::clone(&test.feeds), token().await, topics("news"), Start::Now);
-    let (reader, (mut daemon, start, _)) = tokio::join!(opening, test.accept());
+    let (reader, (mut daemon, start, _)) = tokio::join!(opening, test.accept(None));
     let mut reader = reader.unwrap();
     let tripwire = Tripwire::on(&mut pin!(reader.next()));
     daemon.push(&start, &message(1, b"lost with the task")).await;
     tripwire.tripped().await;
 
     let replay = async {
-        let (mut daemon, start, follow) = test.accept().await;
+        let (mut daemon, start, follow) = test.accept(Some(Cause::Behind)).await;
         assert!(follow.since_ms.is_some(), "{follow:?}");
         daemon.push(&start, &message(1, b"lost with the task")).await;
         daemon
@@ -230,7 +230,7 @@ async fn more_replays_than_sessions_take_turns() {
 async fn a_reader_gets_a_message_that_its_feed_had_before_it_joined() {
     let test = Test::new();
     let open = async |start| Reader::open(Arc::clone(&test.feeds), token().await, topics("news"), start).await.unwrap();
-    let (mut first, (mut daemon, start, _)) = tokio::join!(open(Start::Now), test.accept());
+    let (mut first, (mut daemon, start, _)) = tokio::join!(open(Start::Now), test.accept(None));
     // Nobody else has had this message, and its publisher repeats it once the counts are exact again.
     daemon.push(&start, &message(1, b"repeated")).await;
     daemon.push(&start, &progress(None, exact(1, 1))).await;

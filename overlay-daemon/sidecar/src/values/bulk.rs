@@ -43,7 +43,7 @@ pub(crate) struct Written {
 /// The body of a request.
 struct Body {
     input: Input,
-    /// The request has a `Content-Encoding`. Version 0.3 ignores that if the body is JSON all the same.
+    /// The request has a `Content-Encoding`. That is ignored if the body is JSON all the same.
     is_encoded: bool,
     unchecked_digest: Option<&'static str>,
 }

@@ -4,15 +4,18 @@ use overlay_protocol::status::{self, Status};
 use super::*;
 
 const REPORT: &str = r#"{"daemon":{"name":"mesh-0","identity":"spiffe://overlay.local/ns/default/overlaynode/mesh",
-    "incarnation":"0000000000000007","version":"0.1.0","later":1,"certificate_expires_ms":1700007200000,"token_expires_ms":1699999940000},"ready":false,
-    "peers":[{"name":"mesh-1","address":"a:1","ready":true,"problem":null},{"name":"mesh-2","address":"b:1","ready":false,
+    "incarnation":"0000000000000007","version":"0.11.0","later":1,"certificate_expires_ms":1700007200000,"token_expires_ms":1699999940000},"ready":false,
+    "current":true,"doubt":null,"peers":[{"name":"mesh-1","address":"a:1","ready":true,"problem":null},{"name":"mesh-2","address":"b:1","ready":false,
     "problem":"cannot connect to b:1"},{"name":"mesh-3","address":"c:1","ready":false,"problem":null}],
     "conditions":[{"name":"listeners","ok":true,"reason":""},{"name":"peers","ok":false,"reason":"1 of 2"}],
     "sessions":[{"id":4,"kind":"peer","peer":"mesh-1","identity":"spiffe://overlay.local/ns/default/overlaynode/mesh",
-    "state":"active","direction":"out","transport":"tcp+tls","group":"hybrid","age_ms":61000,"idle_ms":900,"queued_frames":0,"streams":2},
+    "published":{"messages":0,"bytes":0},"recently_published":{"messages":0,"bytes":0},
+    "state":"active","direction":"out","transport":"tcp+tls","group":"hybrid","age_ms":61000,"idle_ms":900,"queued_frames":0,"streams":2,"lag_ms":0},
     {"id":5,"kind":"client","peer":null,"daemon":"far","identity":"spiffe://overlay.local/ns/default/overlaynode/mesh",
-    "state":"active","direction":"in","transport":"quic","group":"hybrid","age_ms":61000,"idle_ms":900,"queued_frames":0,"streams":0},
+    "published":{"messages":0,"bytes":0},"recently_published":{"messages":0,"bytes":0},
+    "state":"active","direction":"in","transport":"quic","group":"hybrid","age_ms":61000,"idle_ms":900,"queued_frames":0,"streams":0,"lag_ms":0},
     {"id":9,"kind":"local","peer":null,"identity":"local","state":"active","direction":"in","transport":"unix","group":"none",
+    "published":{"messages":0,"bytes":0},"recently_published":{"messages":0,"bytes":0},
     "age_ms":7,"idle_ms":0,"queued_frames":1,"streams":1,"lag_ms":3000}],"messages":{"held":3,"bytes":1536,"history_ms":192000}}"#;
 
 #[test]
@@ -22,9 +25,10 @@ fn a_report_becomes_a_table() {
 mesh-0: not ready
   identity     spiffe://overlay.local/ns/default/overlaynode/mesh
   incarnation  0000000000000007
-  version      0.1.0
+  version      0.11.0
   certificate  expires 2023-11-15T00:13:20Z, 2h0m left
   token        EXPIRED 2023-11-14T22:12:20Z, 1m0s ago
+  current      yes
   messages     3 kept, 1.50 KiB
   history      3m12s, for subscribers that begin earlier or resume
 
@@ -36,6 +40,9 @@ PEER    READY  ADDRESS  PROBLEM
 mesh-2  no     b:1      cannot connect to b:1
 mesh-3  no     c:1      not connected yet
 
+CLIENT  APPLICATION  RECENT BYTES  RECENT MESSAGES  TOTAL BYTES  SESSION
+client  -            0 B           0                0 B          5
+
 SESSION  KIND    PEER                         STATE   DIR  TRANSPORT  GROUP   AGE   IDLE   QUEUED  STREAMS  LAG  IDENTITY
 4        peer    mesh-1                       active  out  tcp+tls    hybrid  1m1s  900ms  0       2        -    spiffe://overlay.local/ns/default/overlaynode/mesh
 5        client  far (not in the peers file)  active  in   quic       hybrid  1m1s  900ms  0       0        -    spiffe://overlay.local/ns/default/overlaynode/mesh
@@ -44,7 +51,6 @@ SESSION  KIND    PEER                         STATE   DIR  TRANSPORT  GROUP   AG
     assert_eq!(table(&report, 1_700_000_000_000), expected);
 }
 
-/// [`REPORT`] is that of an older daemon, and its table has no such line.
 #[test]
 fn the_table_says_whether_the_daemon_is_current() {
     let doubt = r#""current":false,"doubt":{"reason":"isolated","detail":"no peer answers","for_ms":62000}"#;
@@ -53,7 +59,7 @@ fn the_table_says_whether_the_daemon_is_current() {
         (r#""current":false"#, "no"),
         (doubt, "no, for 1m2s (isolated): no peer answers"),
     ] {
-        let json = REPORT.replacen('{', &format!("{{{members},"), 1);
+        let json = REPORT.replace(r#""current":true,"doubt":null"#, members);
         let report: Report = serde_json::from_str(&json).unwrap();
         let text = table(&report, 1_700_000_000_000);
         assert!(text.contains(&format!("\n  current      {expected}\n  messages ")), "{text}");
@@ -127,8 +133,8 @@ fn a_new_flood_comes_before_an_old_session_with_a_higher_total() {
     report.sessions[1].address = Some("10.0.0.7:4100".into());
     report.sessions[1].application = Some("cart".into());
     for (index, recent, total) in [(1, 900, 1 << 30), (2, 1 << 20, 2 << 20)] {
-        report.sessions[index].recently_published = Some(Volume { bytes: recent, messages: 3 });
-        report.sessions[index].published = Some(Volume { bytes: total, messages: 9 });
+        report.sessions[index].recently_published = Volume { bytes: recent, messages: 3 };
+        report.sessions[index].published = Volume { bytes: total, messages: 9 };
     }
     let expected = "
 CLIENT         APPLICATION  RECENT BYTES  RECENT MESSAGES  TOTAL BYTES  SESSION

@@ -130,7 +130,7 @@ fn a_saved_list_is_restored_with_its_types_and_large_values() -> Result<()> {
     let missing = json!({"key": "models/a", "object": format!("b3:{}", "0".repeat(64))}).to_string();
     ensure!(app.send("PUT", &app.begin("models/*")?, missing.as_bytes(), &[LINES])?.status() == 404);
     ensure!(app.list("models/*")?.len() == 1);
-    // Version 0.3 reads one object under any content type.
+    // One object is read under any content type.
     ensure!(app.send("POST", "/values", br#"{"flags/a": 1}"#, &[LINES])?.status() == 200);
     Ok(())
 }

@@ -136,7 +136,7 @@ fn g1_false_chunks_do_not_block_a_message() {
 #[test]
 fn chunks_survive_reordering_and_loss() {
     let mut test = Scripted::new(1);
-    let [first, second] = [1, 2].map(|n| misnumbered(&Chain::new(n).next(vec![7; 200_000])));
+    let [first, second] = [1, 2].map(|n| records_of(&Chain::new(n).next(vec![7; 200_000])));
     // The first message gets its four chunks out of order. The second never gets its third.
     for (number, records, order) in [(1, first, &[4, 2, 3, 1][..]), (2, second, &[1, 2, 4])] {
         test.receive(LINK_A, Record::Numbered(label(number), records[0].encode())).unwrap();

@@ -51,8 +51,7 @@ fn a_frozen_peer_loses_its_session_while_messages_flow() {
     }
 }
 
-/// Peers that have nothing to say answer pings. Clients of earlier versions may only listen, or only send, and answer
-/// none.
+/// Peers that have nothing to say answer pings. A client may only listen, or only send, and answer none.
 #[test]
 fn quiet_peers_and_one_sided_clients_stay_connected() {
     let mut sim = Sim::new(2);

@@ -330,6 +330,7 @@ fn the_history_of_many_small_publishers_causes_no_shedding() {
 fn unread_values_cause_no_shedding() {
     let mut sim = with_small_budget();
     let client = begin_write(&mut sim, batch(Kind::Bytes, "large", &[7; 60_000]));
+    client.commit(&mut sim);
     sim.stall(0, client.session, true);
     for number in 0..150 {
         client.start(&mut sim, 5 + 2 * number, read("large"));

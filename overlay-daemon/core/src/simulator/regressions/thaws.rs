@@ -51,7 +51,7 @@ fn times_got(world: &World, id: ApplicationId, message: MessageIndex) -> usize {
 fn resuming_after_a_message_that_is_logged_again_skips_nothing() {
     // A daemon that has forgotten the flow can't tell that the message is a repeat.
     let (mut world, application, message) = with_message_in_socket(|world| world.truth.tables.daemon_flows = Some(2));
-    // Clients before version 0.11 name their last message beside exact counts too.
+    // A client may name its last message beside exact counts too.
     let position = Position { is_exact: false, ..world.position(application) };
     let subscriber = world.subscribers.get_mut(&application.host).unwrap();
     subscriber.applications[application.index].leave(&position, UNTIL_RESUMED, &world.network, &mut world.truth);

@@ -15,7 +15,7 @@ fn applications_change_without_a_restart() {
     assert_eq!(parse_daemon(&after.to_toml().unwrap()).unwrap(), after);
     assert_eq!(before.with_live_settings(&after), after);
     assert_eq!(before.restart_hash(), after.restart_hash());
-    assert!(!before.to_toml().unwrap().contains("application"), "older daemons can read it");
+    assert!(!before.to_toml().unwrap().contains("application"), "the hash of such a file must not change");
 }
 
 #[test]

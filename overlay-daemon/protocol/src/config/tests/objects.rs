@@ -7,7 +7,7 @@ fn the_cache_changes_without_a_restart() {
     assert_eq!(parse_daemon(&after.to_toml().unwrap()).unwrap(), after);
     assert_eq!(before.differences(&after), ["cache.ttl_ms = 5000"]);
     assert_eq!(before.restart_hash(), after.restart_hash());
-    assert!(!before.to_toml().unwrap().contains("cache"), "older daemons can read it");
+    assert!(!before.to_toml().unwrap().contains("cache"), "the hash of such a file must not change");
 }
 
 #[test]

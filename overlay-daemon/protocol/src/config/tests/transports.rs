@@ -16,7 +16,10 @@ fn an_onion_service_needs_tor() {
         assert_eq!(read.peers[1].address, address);
         assert_eq!(parse_peers(&read.to_toml().unwrap()).unwrap(), read);
     }
-    assert!(!parse_peers(PEERS).unwrap().to_toml().unwrap().contains("transport"), "older daemons can read it");
+    assert!(
+        !parse_peers(PEERS).unwrap().to_toml().unwrap().contains("transport"),
+        "the hash of such a file must not change"
+    );
 
     let only = format!("must be Tor: no other transport reaches {service}");
     let whole = "must be an onion service of version 3: 56 characters of a-z and 2-7, the last a d, and .onion";

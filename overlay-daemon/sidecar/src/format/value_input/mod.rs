@@ -61,7 +61,7 @@ impl Input {
         max_set_bytes(text) + max_members(text) * size_of::<u64>()
     }
 
-    /// Takes lines for one object unless the first has a `key`. Version 0.3 reads an object under any content type.
+    /// Takes lines for one object unless the first has a `key`. An object may have any content type.
     pub(crate) fn or_object(self) -> Self {
         let is_lines = self.layout == Layout::Lines && lines::has_key(&self.text);
         Self { layout: if is_lines { Layout::Lines } else { Layout::Object }, ..self }

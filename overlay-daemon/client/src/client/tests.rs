@@ -270,6 +270,13 @@ async fn a_position_continues_an_earlier_subscription() {
 #[tokio::test(start_paused = true)]
 async fn only_a_daemon_that_answers_moves_the_position() {
     let test = Test::new();
+    // Virtual time jumps to the next timer even while bytes are in a socket. This keeps its steps short.
+    let mut ticker = JoinSet::new();
+    ticker.spawn(async {
+        loop {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    });
     let hour = Duration::from_secs(3_600);
     let options = SubscribeOptions { topics: vec!["news".parse().unwrap()], since: Some(hour), after: None };
     let (subscription, (mut daemon, ..)) = tokio::join!(test.client.subscribe(options), test.accept_subscriber());

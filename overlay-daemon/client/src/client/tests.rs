@@ -284,7 +284,7 @@ async fn only_a_daemon_that_answers_moves_the_position() {
     let start = subscription.position().unix_ms;
     let ping = async {
         let ping = daemon.receive().await.unwrap();
-        tokio::time::sleep(Duration::from_secs(3)).await;
+        tokio::time::sleep(Duration::from_secs(2)).await;
         ping
     };
     let ping = tokio::select! {
@@ -294,7 +294,8 @@ async fn only_a_daemon_that_answers_moves_the_position() {
     assert!(subscription.position().unix_ms <= start);
     daemon.end(&ping).await;
     let waited = tokio::time::timeout(Duration::from_secs(3), subscription.next()).await;
-    assert!(waited.is_err() && subscription.position().unix_ms > start + 3_000_000);
+    assert!(waited.is_err(), "{waited:?}");
+    assert!(subscription.position().unix_ms > start + 3_000_000, "{:?}", subscription.doubt());
 }
 
 /// Nobody notices that a token has expired, if there is another one.

@@ -12,6 +12,7 @@ use anyhow::Context as _;
 use overlay_core::transfer::{Disk, Engine, Event, ObjectStats, Outcome};
 use overlay_protocol::config::DaemonConfig;
 use overlay_protocol::identity::Incarnation;
+use overlay_protocol::object::ONLY_COPIES_LOG_TARGET;
 use overlay_transport::clock::Clock;
 use rustix::io::Errno;
 use tokio::sync::mpsc;
@@ -76,7 +77,7 @@ impl Worker {
             }
         }
         if before.unpaired > 0 {
-            tracing::warn!(objects = before.unpaired, "stopping with objects that no peer keeps");
+            tracing::warn!(target: ONLY_COPIES_LOG_TARGET, objects = before.unpaired, "stopping with objects that no peer keeps");
         }
     }
 

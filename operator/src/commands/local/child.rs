@@ -46,8 +46,6 @@ pub(super) struct ChildSpec {
 pub(super) struct LogLine {
     pub(super) daemon: usize,
     pub(super) text: String,
-    /// Whether the program had been sent SIGTERM.
-    pub(super) is_terminating: bool,
 }
 
 /// How a program ended.
@@ -83,7 +81,6 @@ pub(super) async fn run(spec: ChildSpec, mut requests: watch::Receiver<Request>,
     let mut output = Output {
         daemon,
         lines,
-        is_terminating: false,
         tail: LogTail::default(),
         stdout: LineReader::new(child.stdout.take()),
         stderr: LineReader::new(child.stderr.take()),
@@ -120,7 +117,6 @@ async fn wait(
                 match request {
                     Request::Run => {}
                     Request::Terminate => {
-                        output.is_terminating = true;
                         signal(child, Signal::TERM);
                         kill_at = kill_at.or(Some(Instant::now() + grace));
                     }
@@ -155,7 +151,6 @@ fn describe(status: ExitStatus) -> String {
 struct Output {
     daemon: usize,
     lines: mpsc::Sender<LogLine>,
-    is_terminating: bool,
     tail: LogTail,
     stdout: LineReader<tokio::process::ChildStdout>,
     stderr: LineReader<tokio::process::ChildStderr>,
@@ -170,7 +165,7 @@ impl Output {
         };
         for text in lines {
             self.tail.push(text.clone());
-            let _ = self.lines.try_send(LogLine { daemon: self.daemon, text, is_terminating: self.is_terminating });
+            let _ = self.lines.try_send(LogLine { daemon: self.daemon, text });
         }
     }
 
@@ -268,18 +263,6 @@ mod tests {
             });
             assert_eq!(exit.reason, format!("{want}, last log line: up"), "{request:?}");
         }
-    }
-
-    #[tokio::test]
-    async fn a_line_says_whether_it_follows_sigterm() {
-        let script = "trap 'echo down; exit' TERM; echo up; while :; do sleep 0.05; done";
-        let (requests, received) = watch::channel(Request::Run);
-        let (lines, mut taken) = mpsc::channel(4);
-        tokio::join!(run(shell(script, Duration::from_secs(60)), received, lines), async {
-            assert!(!taken.recv().await.unwrap().is_terminating);
-            requests.send(Request::Terminate).unwrap();
-            assert!(taken.recv().await.unwrap().is_terminating);
-        });
     }
 
     #[tokio::test]

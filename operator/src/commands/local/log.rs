@@ -100,25 +100,31 @@ pub(super) enum Severity {
     Other,
 }
 
-/// Who has written a line, and when.
+/// The program that has written a line.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Origin {
-    pub(super) is_sidecar: bool,
-    /// Whether the program is stopping because the whole run ends.
-    pub(super) is_run_ending: bool,
+pub(super) enum Writer {
+    /// It states the level of all that it logs.
+    Daemon,
+    /// It marks only its warnings and errors.
+    Sidecar,
+}
+
+/// Whether a daemon's line has this `tracing` target, in JSON or in the text format.
+pub(super) fn has_target(line: &str, target: &str) -> bool {
+    match serde_json::from_str::<Value>(line) {
+        Ok(log) => log["target"] == target,
+        // The target follows the time and the level.
+        Err(_) => line.split_whitespace().nth(2).and_then(|word| word.strip_suffix(':')) == Some(target),
+    }
 }
 
 impl Severity {
-    /// How much a line matters to the person who watches the run.
-    pub(super) fn for_people(line: &str, origin: Origin) -> Self {
-        match Self::of(line) {
-            Some(Self::Error) => Self::Error,
-            // Whoever ends the run means to end its sessions and objects too, so warnings of their loss are no news.
-            _ if origin.is_run_ending => Self::Info,
-            Some(severity) => severity,
-            // A sidecar marks only its warnings and errors. A daemon marks all that it logs.
-            None if origin.is_sidecar => Self::Info,
-            None => Self::Other,
+    /// How much a line of this program matters to the person who watches the run.
+    pub(super) fn for_people(line: &str, program: Writer) -> Self {
+        match (Self::of(line), program) {
+            (Some(severity), _) => severity,
+            (None, Writer::Daemon) => Self::Other,
+            (None, Writer::Sidecar) => Self::Info,
         }
     }
 
@@ -211,19 +217,25 @@ mod tests {
     }
 
     #[test]
-    fn people_are_spared_notes_of_sidecars_and_warnings_at_the_end() {
-        let daemon = Origin { is_sidecar: false, is_run_ending: false };
-        let sidecar = Origin { is_sidecar: true, ..daemon };
-        let ending = Origin { is_run_ending: true, ..daemon };
-        for (line, origin, want) in [
-            ("no level", daemon, Severity::Other),
-            ("no level", sidecar, Severity::Info),
-            ("warning: a", sidecar, Severity::Other),
-            (r#"{"level":"WARN"}"#, daemon, Severity::Other),
-            (r#"{"level":"WARN"}"#, ending, Severity::Info),
-            (r#"{"level":"ERROR"}"#, ending, Severity::Error),
+    fn people_are_spared_the_notes_of_sidecars() {
+        for (line, program, want) in [
+            ("no level", Writer::Daemon, Severity::Other),
+            ("no level", Writer::Sidecar, Severity::Info),
+            ("warning: a", Writer::Sidecar, Severity::Other),
         ] {
-            assert_eq!(Severity::for_people(line, origin), want, "{line} {origin:?}");
+            assert_eq!(Severity::for_people(line, program), want, "{line} {program:?}");
+        }
+    }
+
+    #[test]
+    fn a_message_that_names_a_target_does_not_have_it() {
+        for (line, want) in [
+            (r#"{"level":"WARN","message":"lost","target":"a::b"}"#, true),
+            (r#"{"level":"WARN","message":"a::b","target":"a"}"#, false),
+            ("2026-01-01T00:00:00Z  WARN a::b: lost", true),
+            ("2026-01-01T00:00:00Z  WARN a: a::b: lost", false),
+        ] {
+            assert_eq!(has_target(line, "a::b"), want, "{line}");
         }
     }
 

@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::OptionFuture;
 use overlay_files::Notice;
+use overlay_protocol::object::ONLY_COPIES_LOG_TARGET;
 use overlay_service::signals::Signals;
 use overlay_transport::restart;
 use rustix::process::Signal;
@@ -22,7 +23,7 @@ use super::command::UserCommand;
 use super::events::Event;
 use super::file_jobs::JobNotice;
 use super::files::Files;
-use super::log::{Origin, Severity};
+use super::log::{self, Severity, Writer};
 use super::members::{Member, Members};
 use super::object_gate;
 use super::output::{self, Output, OutputFormat};
@@ -298,10 +299,13 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
     }
 
     fn print_log(&mut self, line: &LogLine) {
+        // Whoever ends the run means to end its objects too.
+        if self.stopping && log::has_target(&line.text, ONLY_COPIES_LOG_TARGET) {
+            return;
+        }
         let Some(member) = self.members.get(line.daemon) else { return };
-        let is_sidecar = member.program.sidecar().is_some();
-        let is_run_ending = self.stopping && line.is_terminating;
-        let severity = Severity::for_people(&line.text, Origin { is_sidecar, is_run_ending });
+        let program = if member.program.sidecar().is_some() { Writer::Sidecar } else { Writer::Daemon };
+        let severity = Severity::for_people(&line.text, program);
         self.output.print_log(&member.label, &line.text, severity);
     }
 

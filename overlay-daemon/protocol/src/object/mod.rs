@@ -23,3 +23,7 @@ pub const TTL_MS: std::ops::RangeInclusive<u64> = 1_000..=30 * 86_400_000;
 pub const MAX_OBJECT_BYTES: u64 = 1 << 38;
 /// Pieces that may be under way on a client's stream.
 pub const WINDOW_PIECES: u32 = 16;
+
+/// The `tracing` target of the warning that a daemon stops with objects which no peer keeps. `overlay-operator local` leaves
+/// that warning out at the end of a run.
+pub const ONLY_COPIES_LOG_TARGET: &str = "overlay_daemon::objects::only_copies";

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::identity::{SpiffeId, TenantId, TopicFilter};
 use crate::status::{Refusal, Rejection, Status};
-pub use versions::{TOKEN_VERSION, Version1Action, Version1Claims, VersionedClaims};
+pub use versions::{TOKEN_VERSION, VersionedClaims};
 
 /// The `sub` claim of tokens for clients on the Unix socket. Rejected on every other transport.
 pub const LOCAL_SUBJECT: &str = "local";
@@ -87,7 +87,7 @@ impl std::fmt::Debug for PeerToken {
     }
 }
 
-/// The claims of a token. Also read from one of [version 1](Version1Claims).
+/// The claims of a token. Also read from one of [version 1](VersionedClaims).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "VersionedClaims")]
 pub struct Claims {

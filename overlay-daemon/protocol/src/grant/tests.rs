@@ -130,24 +130,6 @@ fn both_versions_of_tokens_are_read() {
     let new = read(r#","publish":["news"],"later":{"may":["allow more"]}"#).unwrap();
     assert_eq!((new.version, new.claims.publish), (TOKEN_VERSION, filters(&["news"])));
     assert!(read(r#","topics":["news"],"actions":["fly"]"#).is_err());
-
-    let claims = Version1Claims {
-        values: Default::default(),
-        aud: NODE.parse().unwrap(),
-        sub: "local".into(),
-        tenants: vec![TenantId(0)],
-        topics: filters(&["news"]),
-        actions: vec![Version1Action::Publish],
-        nbf: 100,
-        exp: 200,
-    };
-    let text = serde_json::to_string(&claims).unwrap();
-    assert_eq!(
-        text,
-        format!(
-            r#"{{"aud":"{NODE}","sub":"local","tenants":["0"],"topics":["news"],"actions":["publish"],"nbf":100,"exp":200}}"#
-        )
-    );
 }
 
 /// A peer's token of version 1 needs no topics.

@@ -1,7 +1,7 @@
 //! The versions of tokens. Version 1 has one list of `topics` for all its `actions`. Version 2 has the claims of
 //! [`Claims`]. The names of the claims tell them apart.
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::{Claims, ObjectRights, ValueRights};
 use crate::identity::{SpiffeId, TenantId, TopicFilter};
@@ -9,32 +9,10 @@ use crate::identity::{SpiffeId, TenantId, TopicFilter};
 /// The version of tokens with [`Claims`].
 pub const TOKEN_VERSION: u16 = 2;
 
-/// The claims of a token of version 1.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Version1Claims {
-    /// See [`Claims::aud`].
-    pub aud: SpiffeId,
-    /// See [`Claims::sub`].
-    pub sub: String,
-    /// See [`Claims::tenants`].
-    pub tenants: Vec<TenantId>,
-    /// Topics on which it allows the actions.
-    pub topics: Vec<TopicFilter>,
-    /// What it allows.
-    pub actions: Vec<Version1Action>,
-    /// See [`Claims::values`].
-    #[serde(flatten)]
-    pub values: ValueRights,
-    /// See [`Claims::nbf`].
-    pub nbf: u64,
-    /// See [`Claims::exp`].
-    pub exp: u64,
-}
-
 /// An action that a token of version 1 may allow.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Version1Action {
+enum Version1Action {
     /// Publish. Between daemons, gossip.
     Publish,
     /// Subscribe.

@@ -130,7 +130,7 @@ impl Retryable for NextPiece<'_> {
         let reader = &mut *self.reader;
         if reader.request.is_none() {
             let start = json(&Operation::Get { name: reader.info.name });
-            let (request, _) = reader.objects.open_once(None, start.into()).await?;
+            let (request, _) = reader.objects.open_once(None, start).await?;
             reader.request = Some(request);
             reader.asked = 0;
         }

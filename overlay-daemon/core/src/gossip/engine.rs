@@ -16,7 +16,7 @@ use overlay_protocol::time::{Millis, TICK_MS, Time};
 use super::bottleneck;
 use super::congestion::Congestion;
 use super::delivery::deliver;
-use super::delivery::receive::{Pipeline, Provenance};
+use super::delivery::receive::{PeerStream, Pipeline, Provenance};
 use super::ledger::{DaemonDoubt, Ledger};
 use super::lifecycle::handover::{self, Handover};
 use super::lifecycle::liveness;
@@ -245,7 +245,7 @@ impl Engine {
                 pipeline.handle_first_frame(cx, provenance, record, frame, now, out)?;
             }
             Record::Chunk(chunk) => {
-                let has_completed = pipeline.handle_chunk(cx, link, tenant, &chunk, &frame, now, out)?;
+                let has_completed = pipeline.handle_chunk(cx, PeerStream { link, tenant }, &chunk, &frame, now, out)?;
                 if has_completed {
                     fetcher.handle_large_message(tenant, now);
                 }

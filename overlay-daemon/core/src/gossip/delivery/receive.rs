@@ -44,6 +44,13 @@ pub(in crate::gossip) struct Provenance {
     pub(in crate::gossip) published_at: Millis,
 }
 
+/// The gossip stream on which a chunk has come.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::gossip) struct PeerStream {
+    pub(in crate::gossip) link: LinkId,
+    pub(in crate::gossip) tenant: TenantId,
+}
+
 /// The stages through which every message passes.
 #[derive(Debug, Default)]
 pub(in crate::gossip) struct Pipeline {
@@ -96,8 +103,7 @@ impl Pipeline {
     pub(in crate::gossip) fn handle_chunk(
         &mut self,
         cx: &mut Context,
-        link: LinkId,
-        tenant: TenantId,
+        PeerStream { link, tenant }: PeerStream,
         chunk: &Chunk,
         frame: &Bytes,
         now: Millis,

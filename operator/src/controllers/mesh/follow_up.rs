@@ -10,10 +10,12 @@ use super::context::Context;
 use super::facts::{DaemonFacts, FileFacts, SpecState, TrustFacts};
 use super::trust::distributed::Distributed;
 use super::trust::renewal::renew;
+use super::version_check::DaemonVersions;
 use crate::api::{ConfigMapStatus, OverlayNode};
 use crate::build::{self, names};
 use crate::controllers::dereference::PodCounts;
 use crate::controllers::files::{FilesStatus, Plan};
+use crate::controllers::problem::Reason;
 use crate::k8s::time;
 use crate::log_target;
 
@@ -71,10 +73,15 @@ pub(super) async fn keep_credentials_valid(
     context: &Context,
     node: &OverlayNode,
     spec: &SpecState,
+    versions: &DaemonVersions,
     distributed: Option<Distributed>,
 ) -> TrustFacts {
     let without_renewal = TrustFacts { distributed, ..TrustFacts::default() };
     if matches!(spec, SpecState::Applied(_)) {
+        return without_renewal;
+    }
+    let is_refused = spec.problem().is_some_and(|problem| problem.reason == Reason::DaemonTooOld);
+    if is_refused && !versions.read_new_tokens() {
         return without_renewal;
     }
     match renew(context, node).await {

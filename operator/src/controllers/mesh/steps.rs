@@ -64,7 +64,8 @@ pub(super) async fn reconcile(context: &Context, stored: &OverlayNode) -> Result
 
     // Follow up: look after the daemons that run, whatever has become of the spec.
     let daemons = follow_up::check_daemons(context, node, &spec, &partial.pods).await;
-    let trust = follow_up::keep_credentials_valid(context, node, &spec, partial.distributed).await;
+    let versions = &partial.answers.versions;
+    let trust = follow_up::keep_credentials_valid(context, node, &spec, versions, partial.distributed).await;
     let files = follow_up::update_files_and_sidecar(context, node, &mut spec, daemons.pods).await;
 
     // Report.

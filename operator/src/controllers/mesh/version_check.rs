@@ -1,7 +1,7 @@
 //! Refuses to apply a spec to a mesh whose daemons are too old for this operator.
 //!
 //! Such daemons may reject their new configuration, and the gate can't tell what stopping one would lose. So the mesh
-//! keeps its objects, and only its credentials are renewed. An image's tag proves nothing, so the daemons are asked.
+//! keeps its objects, and at most its credentials are renewed. An image's tag proves nothing, so the daemons are asked.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +18,8 @@ use crate::controllers::problem::{Problem, Reason, truncate};
 const MAX_ASKED_PER_REVISION: usize = 8;
 /// The longest version in a message. A pod may run any image, so longer ones are cut.
 const MAX_VERSION_BYTES: usize = 32;
+/// The only version that doesn't name itself, and that can't read today's tokens.
+const FIRST_VERSION: &str = "0.1";
 
 /// The versions that the daemons of a mesh have reported.
 #[derive(Clone, Debug, Default)]
@@ -38,43 +40,57 @@ impl DaemonVersions {
     /// Checks that the spec of `node` may be applied.
     ///
     /// # Errors
-    /// A daemon is too old, or one was at the last check and not all have answered since.
+    /// A daemon is too old, or one is silent and the status suggests that it is.
     pub(super) fn check(&self, node: &OverlayNode) -> Result<(), Problem> {
         // This is also the way out if a mistaken `spec.image` has started such a daemon.
         if node.spec.stop_regardless {
             return Ok(());
         }
-        match self.refusal().or_else(|| self.unconfirmed_end(node)) {
+        match self.refusal().or_else(|| self.suspicion(node)) {
             Some(message) => Err(Problem { reason: Reason::DaemonTooOld, message }),
             None => Ok(()),
         }
     }
 
+    /// Whether the daemons of a refused mesh are known to read the tokens that a renewal would write.
+    pub(super) fn read_new_tokens(&self) -> bool {
+        let versions: Vec<_> = self.0.values().flatten().collect();
+        !versions.is_empty() && versions.iter().all(|version| *version != FIRST_VERSION)
+    }
+
     fn refusal(&self) -> Option<String> {
         let mut versions = self.0.iter().filter_map(|(pod, version)| Some((pod, version.as_ref()?)));
         let (pod, version) = versions.find(|(_, version)| Versions::is_too_old(version))?;
-        let oldest = Versions::oldest_supported();
-        Some(format!(
-            "{pod} runs version {version}, which is too old: upgrade to {oldest} first, with the operator of {oldest}. \
-             Or set spec.stopRegardless to replace the daemons at the risk of their data"
-        ))
+        Some(with_advice(&format!("{pod} runs version {version}, which is too old")))
     }
 
-    /// The refusal in the status of `node`, if a silent daemon may be the one that it is about.
-    fn unconfirmed_end(&self, node: &OverlayNode) -> Option<String> {
-        let stalled = node.status.as_ref()?.condition("Stalled")?;
-        let is_refused = stalled.reason == Reason::DaemonTooOld.as_str();
-        let has_silent_daemon = self.0.values().any(Option::is_none);
-        (is_refused && has_silent_daemon).then(|| stalled.message.clone())
+    /// The refusal of a silent daemon, if the mesh was refused at the last check, or last had a too old operator.
+    fn suspicion(&self, node: &OverlayNode) -> Option<String> {
+        let (pod, _) = self.0.iter().find(|(_, version)| version.is_none())?;
+        let status = node.status.as_ref().filter(|status| !status.is_placeholder())?;
+        let refused = status.condition("Stalled").filter(|stalled| stalled.reason == Reason::DaemonTooOld.as_str());
+        if let Some(refused) = refused {
+            return Some(refused.message.clone());
+        }
+        let operator = status.versions.as_ref().map_or(FIRST_VERSION, |versions| &versions.operator);
+        let problem = format!("{pod} does not tell its version, and the mesh's last operator was too old");
+        Versions::is_too_old(operator).then(|| with_advice(&problem))
     }
+}
+
+fn with_advice(problem: &str) -> String {
+    let oldest = Versions::oldest_supported();
+    format!(
+        "{problem}: upgrade to {oldest} first, with the operator of {oldest}. Or set spec.stopRegardless to replace the \
+         daemons at the risk of their data"
+    )
 }
 
 /// The version in a response to `/readyz`. None if it is not that of a daemon.
 fn version_in(readyz: &str) -> Option<String> {
     let response: Value = serde_json::from_str(readyz).ok()?;
     response.get("config")?;
-    // Only version 0.1 doesn't name itself.
-    let version = response.get("version").map_or(Some("0.1"), Value::as_str)?;
+    let version = response.get("version").map_or(Some(FIRST_VERSION), Value::as_str)?;
     Some(truncate(version.to_owned(), MAX_VERSION_BYTES))
 }
 
@@ -126,5 +142,30 @@ mod tests {
         assert_eq!(refusal(&node, &[&readyz("0.11.0"), ""]).as_deref(), Some("as before"));
         assert_eq!(refusal(&node, &[&readyz("0.11.0")]), None);
         assert_eq!(refusal(&node, &[]), None, "daemons that don't run have nothing to lose");
+    }
+
+    #[test]
+    fn a_silent_daemon_is_refused_after_a_too_old_operator() {
+        let of = |operator| json!({ "versions": { "operator": operator, "compatible": "" } });
+        for (status, is_refused) in [
+            (json!({ "observedGeneration": 1 }), true),
+            (of("0.10.0"), true),
+            (of("0.11.0"), false),
+            (json!({ "observedGeneration": -1 }), false),
+        ] {
+            let node = json!({ "metadata": {}, "spec": {}, "status": status });
+            assert_eq!(refusal(&node, &[""]).is_some(), is_refused, "{status}");
+            assert_eq!(refusal(&node, &[&readyz("0.11.0")]), None, "{status}");
+        }
+    }
+
+    #[test]
+    fn tokens_are_not_renewed_for_daemons_that_may_be_of_0_1() {
+        for (versions, expected) in
+            [([Some("0.2.0"), None], true), ([Some("0.2.0"), Some("0.1")], false), ([None, None], false)]
+        {
+            let responses = ["m-0", "m-1"].map(String::from).into_iter().zip(versions.map(|it| it.map(String::from)));
+            assert_eq!(DaemonVersions(responses.collect()).read_new_tokens(), expected, "{versions:?}");
+        }
     }
 }

@@ -12,7 +12,7 @@ use super::spread::{Spread, replicas};
 use super::survey::{Daemon, MIN_REPLICAS, ZoneSurvey};
 use crate::api::OverlayNode;
 
-/// The annotation of a StatefulSet that is present while the rule is on. Its value does not matter.
+/// The annotation of a StatefulSet that is present while the rule is on.
 const ANNOTATION: &str = "overlay.rustyonions.io/exclude-own-zone";
 
 /// Whether the peers files that were last applied have the rule.
@@ -37,8 +37,10 @@ pub(crate) fn next(node: &OverlayNode, set: Option<&StatefulSet>, survey: &ZoneS
 }
 
 /// Records in a newly built StatefulSet that the rule is on. Server-side apply removes an annotation that it lacks.
-pub(crate) fn annotate(set: &mut StatefulSet) {
-    set.annotations_mut().insert(ANNOTATION.to_owned(), "true".to_owned());
+///
+/// After a rollback, the operator of 0.11 keeps the rule only if the annotation names the daemons' `image`.
+pub(crate) fn annotate(set: &mut StatefulSet, image: &str) {
+    set.annotations_mut().insert(ANNOTATION.to_owned(), image.to_owned());
 }
 
 fn is_in_one_zone(survey: &ZoneSurvey) -> bool {

@@ -69,7 +69,8 @@ fn findings_in_messages(status: &OverlayNodeStatus) -> Vec<Finding> {
     let mut findings = Vec::new();
     // A partition follows the message about lost daemons, if there is one.
     let degraded = message_of("Degraded");
-    if let Some(message) = degraded.find(PARTITION_HEADLINE).and_then(|start| degraded.get(start..)) {
+    let later_parts = degraded.match_indices("; ").filter_map(|(at, separator)| degraded.get(at + separator.len()..));
+    if let Some(message) = [degraded].into_iter().chain(later_parts).find(|part| part.starts_with(PARTITION_HEADLINE)) {
         findings.push(finding(FindingKind::Partitioned, message));
     }
     let messages = status.warnings.iter().map(String::as_str).chain(message_of("ValuesReady").split("; "));

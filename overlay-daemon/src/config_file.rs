@@ -89,6 +89,21 @@ fn read(path: &Path) -> Result<String, FileError> {
 mod tests {
     use super::*;
 
+    /// The operator of 0.11 leaves such files in the volume of a pod that is upgraded.
+    #[test]
+    fn the_newest_file_beside_the_named_one_is_read() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("overlay.toml");
+        let recorded = include_str!("../../tests/fixtures/releases/0.11.0/overlay.toml");
+        let expected = config::parse_daemon(recorded).unwrap();
+        for name in ["overlay.toml", "overlay.toml.since-0.2", "overlay.toml.since-0.3"] {
+            let file = folder.path().join(name);
+            std::fs::write(&file, recorded).unwrap();
+            assert_eq!(read_daemon(&path).unwrap(), expected, "{name}");
+            std::fs::write(&file, "outdated").unwrap();
+        }
+    }
+
     #[test]
     fn a_file_is_decoded_by_its_byte_order_mark() {
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
@@ -96,6 +111,6 @@ mod tests {
         std::fs::write(&path, utf16).unwrap();
         assert_eq!(read(&path).unwrap(), "# é\r\n");
         std::fs::write(&path, b"\n# caf\xe9\n").unwrap();
-        assert!(read(&path).unwrap_err().to_string().contains("line 2 is not valid UTF-8"));
+        assert!(read(&path).unwrap_err().to_string().contains("line 2: not valid UTF-8"));
     }
 }

@@ -27,7 +27,9 @@ pub(crate) const CHOOSE_CLUSTER: &str = "name your kubeconfig in KUBECONFIG or -
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// A kubeconfig cannot be parsed.
-    #[error("the kubeconfig {path:?} is invalid near line {line}")]
+    #[error(
+        "the kubeconfig {path:?} is invalid near line {line}: check its YAML, and quote text that looks like a number"
+    )]
     Syntax {
         /// The file.
         path: PathBuf,

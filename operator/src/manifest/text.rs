@@ -17,9 +17,8 @@ pub(super) struct RawDocument<'a> {
 
 /// Decodes a file by its byte order mark. All lines of the result end with LF.
 pub(super) fn decode(bytes: &[u8], warnings: &mut Vec<Remark>) -> Result<String, Remark> {
-    let text = text::decode(bytes.to_vec()).map_err(|TextError { line, encoding }| {
-        Remark::new(line, format!("not valid {encoding}: save the file as UTF-8"))
-    })?;
+    let text =
+        text::decode(bytes.to_vec()).map_err(|TextError { line, fault }| Remark::new(line, fault.to_string()))?;
     let text = text.replace("\r\n", "\n");
     let Some(at) = text.find('\r') else { return Ok(text) };
     let message = "the line ends with a carriage return (CR) alone, after which kubectl misses further documents: \
@@ -112,9 +111,7 @@ impl RawDocument<'_> {
         let mut near =
             lines.filter(|(number, line)| number.abs_diff(stopped) <= 1 && !line.trim_ascii().starts_with('#'));
         near.find_map(|(number, line)| {
-            let message = if line.contains('\0') {
-                "a NUL character, as in UTF-16 without a byte order mark: save the file as UTF-8".to_owned()
-            } else if line.trim_start_matches(' ').starts_with('\t') {
+            let message = if line.trim_start_matches(' ').starts_with('\t') {
                 "a tab: YAML does not allow tabs for indentation, use spaces".to_owned()
             } else {
                 false_space(line)?

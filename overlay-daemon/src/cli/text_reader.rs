@@ -76,7 +76,7 @@ mod tests {
 
     #[tokio::test]
     async fn invalid_text_fails_after_the_lines_before_it() {
-        let error = "line 2 is not valid UTF-16LE: save the file as UTF-8";
+        let error = "line 2: not valid UTF-16LE: save the file as UTF-8";
         for step in [1, 64] {
             for file in [&b"\xff\xfea\0\n\0\x00\xdcb\0"[..], b"\xff\xfea\0\n\0b"] {
                 assert_eq!(read(file, step).await, (b"a\n".to_vec(), Some(error.to_owned())), "{file:?}");

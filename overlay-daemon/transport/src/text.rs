@@ -9,14 +9,25 @@ use zeroize::Zeroizing;
 /// The length of the longest byte order mark.
 pub const MAX_MARK_BYTES: usize = 3;
 
-/// A file is not valid in its encoding.
+/// A file is not text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line} is not valid {encoding}: save the file as UTF-8")]
+#[error("line {line}: {fault}")]
 pub struct TextError {
-    /// The line of the first invalid byte, from 1.
+    /// The line of the first fault, from 1.
     pub line: usize,
-    /// The name of the encoding, such as `UTF-16LE`.
-    pub encoding: &'static str,
+    /// What is wrong there.
+    pub fault: TextFault,
+}
+
+/// Why bytes are not text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TextFault {
+    /// They are not valid in the encoding with this name, such as `UTF-16LE`.
+    #[error("not valid {0}: save the file as UTF-8")]
+    Invalid(&'static str),
+    /// YAML, TOML and JSON all forbid this character, but their parsers would blame the syntax.
+    #[error("a NUL character, as in UTF-32 or in UTF-16 without a byte order mark: save the file as UTF-8")]
+    Nul,
 }
 
 impl From<TextError> for io::Error {
@@ -28,12 +39,20 @@ impl From<TextError> for io::Error {
 /// The text of a file, without its mark. A file without a mark is UTF-8, and is not copied.
 ///
 /// # Errors
-/// The file is not valid in its encoding.
+/// The file is not valid in its encoding, or has a NUL character.
 pub fn decode(file: Vec<u8>) -> Result<String, TextError> {
+    let text = decode_by_mark(file)?;
+    match text.split_once('\0') {
+        Some((before, _)) => Err(TextError { line: 1 + line_feeds(before.as_bytes()), fault: TextFault::Nul }),
+        None => Ok(text),
+    }
+}
+
+fn decode_by_mark(file: Vec<u8>) -> Result<String, TextError> {
     let Some(mut decoder) = Decoder::for_mark(&file) else {
         return String::from_utf8(file).map_err(|error| {
             let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-            TextError { line: 1 + line_feeds(valid), encoding: UTF_8.name() }
+            TextError { line: 1 + line_feeds(valid), fault: TextFault::Invalid(UTF_8.name()) }
         });
     };
     let mut text = String::new();
@@ -88,7 +107,7 @@ impl Decoder {
         self.line += line_feeds(&text.as_bytes()[before..]);
         match result {
             DecoderResult::InputEmpty => Ok(()),
-            _ => Err(TextError { line: self.line, encoding: self.inner.encoding().name() }),
+            _ => Err(TextError { line: self.line, fault: TextFault::Invalid(self.inner.encoding().name()) }),
         }
     }
 }
@@ -122,7 +141,7 @@ mod tests {
             (b"\xfe\xff\xdc\x00", 1, "UTF-16BE"),
         ];
         for (file, line, encoding) in table {
-            assert_eq!(decode(file.to_vec()), Err(TextError { line, encoding }), "{file:?}");
+            assert_eq!(decode(file.to_vec()), Err(TextError { line, fault: TextFault::Invalid(encoding) }), "{file:?}");
         }
     }
 

@@ -72,11 +72,11 @@ fn a_refusal_is_short_and_names_its_cause() {
     let long = "k".repeat(100_000);
     let objects = [
         (b" \n".to_vec(), "empty"),
-        (b"\x1f\x8b\x08\x00".to_vec(), "line 1 is not valid UTF-8"),
-        (b"\xff\xfe\0\0{\0\0\0}\0\0\0".to_vec(), "line 1 column 1"),
-        (b"{\0}\0".to_vec(), "line 1 column 2"),
+        (b"\x1f\x8b\x08\x00".to_vec(), "line 1: not valid UTF-8"),
+        (b"\xff\xfe\0\0{\0\0\0}\0\0\0".to_vec(), "UTF-32"),
+        (b"{\0}\0".to_vec(), "UTF-16 without a byte order mark"),
         (b"\xff\xfe{\0\x00\xd8".to_vec(), "UTF-16"),
-        (b"{\n\"a\": \"gr\xfc\xdfe\"}".to_vec(), "line 2 is not valid UTF-8"),
+        (b"{\n\"a\": \"gr\xfc\xdfe\"}".to_vec(), "line 2: not valid UTF-8"),
         (b"{\"a\": 1,\n}".to_vec(), "line 2"),
         (b"{\"a\": 1".to_vec(), "EOF"),
         (b"[1]".to_vec(), "an array"),

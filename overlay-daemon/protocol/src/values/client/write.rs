@@ -34,6 +34,9 @@ pub enum WriteId {
 /// Why a write can't go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
+    /// Never returned. The Rust library exposes this type, and programs may still name the variant.
+    #[error("the daemon is too old for this write")]
+    OlderDaemon,
     /// The daemon refuses the write's version. The write must not get another version, since it may have taken effect
     /// with the first.
     #[error("the daemon no longer accepts the version with which it was first sent")]

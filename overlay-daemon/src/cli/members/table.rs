@@ -13,8 +13,6 @@ const WIDTH: usize = 80;
 const GAP: usize = 2;
 /// The columns STATUS and LINKS at their widest, with all gaps.
 const MIDDLE_WIDTH: usize = "unreachable".len() + "LINKS".len() + 3 * GAP;
-/// Names are so much shorter in the table of links, which needs the room for its two rates.
-const LINK_NAME_CUT: usize = 10;
 
 /// How much the tables show.
 #[derive(Clone, Copy, Debug)]
@@ -250,7 +248,18 @@ fn own_links(view: &MeshView, detail: Detail) -> Vec<String> {
     let hidden = links.split_off(links.len().min(detail.group_rows.max(4)));
 
     let headings = ["LINK TO", "STATE", "TRANSPORT", "RTT", "OUT/S", "IN/S", "CAP", "MISSED"].map(String::from);
-    let mut lines = align([headings].into_iter().chain(links.iter().map(|link| link_row(link, detail))), GAP);
+    let table = |detail| {
+        let rows = links.iter().map(|link| link_row(link, detail));
+        align([headings.clone()].into_iter().chain(rows), GAP)
+    };
+    let mut lines = table(detail);
+    // The names give up the room that the other columns need.
+    let excess = lines.iter().map(String::len).max().unwrap_or(0).saturating_sub(WIDTH);
+    if excess > 0 && detail.name_width != Detail::ALL.name_width {
+        let widest = links.iter().map(|link| detail.shorten(ascii(&link.name)).len()).max().unwrap_or(0);
+        let name_width = widest.saturating_sub(excess).max("LINK TO".len());
+        lines = table(Detail { name_width, ..detail });
+    }
     if !hidden.is_empty() {
         lines.push(format!("({} more)", hidden.len()));
     }
@@ -265,7 +274,7 @@ fn own_links(view: &MeshView, detail: Detail) -> Vec<String> {
 fn link_row(link: &OwnLink, detail: Detail) -> [String; 8] {
     let or_dash = |cell: Option<String>| cell.unwrap_or_else(|| "-".to_owned());
     [
-        Detail { name_width: detail.name_width - LINK_NAME_CUT, ..detail }.shorten(ascii(&link.name)),
+        detail.shorten(ascii(&link.name)),
         Fault::of_state(link.state).map_or("up", Fault::word).to_owned(),
         ascii(&link.transport),
         or_dash(link.round_trip_ms.map(round_trip)),

@@ -64,7 +64,8 @@ impl FromStr for Duration {
         }
         let parsed: kube::core::Duration = s.parse().map_err(|_| DurationError)?;
         let nanos = time::Duration::from(parsed).as_nanos();
-        // kube computes with floats, so weeks can come out a nanosecond short. That must not cost a millisecond.
+        // kube computes with floats, so weeks can come out as N.999999 ms instead of N+1. Adding the largest rounding
+        // error, which is less than a microsecond for 70 years, keeps the division from losing that millisecond.
         let ms = (nanos + (nanos >> FLOAT_BITS)) / 1_000_000;
         let duration = Self::from_millis(u64::try_from(ms).map_err(|_| DurationError)?);
         if duration.0 <= MAX { Ok(duration) } else { Err(DurationError) }

@@ -9,7 +9,7 @@
 //! | --- | --- |
 //! | `spec` | the resource, and the top level of its spec |
 //! | `pod` to `logging` | the sections of the spec |
-//! | `duration`, `size`, `quantity`, `timestamp` | amounts with units, and times |
+//! | `duration`, `size`, `size_check`, `timestamp` | amounts with units, and times |
 //! | `trust`, `file_status`, `availability`, `findings`, `versions`, `status` | the status |
 //! | `old_forms` | the statuses that earlier operators have stored |
 //! | `generation` | whether the status is about the latest spec |

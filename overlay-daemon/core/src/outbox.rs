@@ -43,7 +43,7 @@ use crate::memory::FRAME_BYTES;
 /// The lane that a frame waits in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TrafficClass {
-    /// Responses, pings, IHAVE, GRAFT and PRUNE: small frames that others wait for.
+    /// Responses, pings and control records: small frames that others wait for.
     Control,
     /// Messages of one frame.
     Interactive,

@@ -295,7 +295,6 @@ impl<K> Session<K> {
             return bad("corr_id was used before");
         }
         if !(AppProto::PUBSUB.0..=AppProto::VALUES.0).contains(&frame.app.0) {
-            // Clients recognise a daemon that is too old for them by this text.
             return bad("app_proto_id is not known");
         }
         self.last_remote_id = frame.corr_id;

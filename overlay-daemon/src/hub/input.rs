@@ -67,7 +67,7 @@ pub enum Input {
         generation: u64,
         /// The keys whose tokens are trusted.
         token_keys: BTreeSet<TokenKey>,
-        /// The tokens for peers.
+        /// The token for peers.
         peer_token: PeerToken,
     },
     /// The engine of objects has handled events, or a deadline.

@@ -158,7 +158,6 @@ impl Source {
 
 /// The version with which a sync writes.
 pub(crate) struct TakenVersion {
-    /// None if the daemon is too old to give one beforehand.
     version: Version,
     at: Instant,
 }

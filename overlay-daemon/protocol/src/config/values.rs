@@ -1,4 +1,4 @@
-//! The settings for values. None is written unless it is set, as the hash of a configuration relies on.
+//! The settings for values. An unset one is not written, so the configuration's hash stays the same.
 
 use serde::Serialize;
 

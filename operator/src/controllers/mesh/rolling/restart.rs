@@ -1,8 +1,8 @@
 //! Replaces the pods of a mesh one at a time, each when the [gate](super::gate) finds that it is safe to stop.
 //!
 //! A StatefulSet with the policy `Parallel` doesn't do that by itself. Kubernetes 1.37 replaces all unready pods at once,
-//! although an overloaded daemon is unready and still holds messages. In earlier versions, unready pods can block the
-//! very update that would repair them.
+//! although an overloaded daemon is unready and still holds messages. In earlier versions of Kubernetes, unready pods can
+//! block the very update that would repair them.
 //!
 //! The operator therefore paces a restart with the StatefulSet's `partition`, below which Kubernetes updates no pod. In a
 //! mesh of three, it writes a new pod template together with partition 3. When the gate allows it, the operator lowers

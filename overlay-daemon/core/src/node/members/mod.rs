@@ -137,16 +137,19 @@ impl Members {
         }
     }
 
+    /// Whether the peer `name` has a record of its own. Before the first review, none has had the time to send one.
+    fn expects_record_of(&self, name: &str) -> bool {
+        self.directory.len() == 0 || self.directory.infos().any(|info| info.name == name)
+    }
+
     /// What this daemon has to say about itself now. The directory sets the version.
     fn own_info(&self, cx: &Context, peering: &Peering, now: Millis) -> MemberInfo {
         let mut peers = Vec::new();
         for (index, peer) in cx.peers.iter() {
             let name = peering.names.of(index, peer);
             let problems = self.monitors.get(&index).map_or(0, |monitor| monitor.problems(now));
-            let has_told_its_name = self.directory.infos().any(|info| info.name == name);
-            // Before the first review, no peer has had the time to connect.
-            let tells_its_name = newest_session(cx, index).is_some() || self.directory.len() == 0 || has_told_its_name;
-            if problems != 0 || !tells_its_name {
+            let is_named_by_itself = newest_session(cx, index).is_some() || self.expects_record_of(name);
+            if problems != 0 || !is_named_by_itself {
                 peers.push(PeerInfo { name: name.to_owned(), problems });
             }
         }

@@ -203,6 +203,7 @@ impl Entries {
     pub(crate) fn encode(&self, batch: Batch) -> Bytes {
         // The receiver reads these two flags only if the record has a progress.
         let availability = self.progress.map(|progress| progress.availability).unwrap_or_default();
+        // Every record has a purge, but daemons of 0.11 read it only with this flag.
         let has_purge = true;
         let flags = pack([
             availability.is_full,

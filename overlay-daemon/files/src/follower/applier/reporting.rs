@@ -68,7 +68,7 @@ impl Reporting {
     /// A problem is cleared only when the `newest` believed write is applied.
     pub(super) fn update(&mut self, files: &PathState, newest: Option<Version>) {
         let key_version = files.applied_key_version();
-        // This field is never None, because None marks a report of release 0.4.
+        // This field is never None, because a stored report without it counts for every version of the key.
         self.outcome.applied_version = Some(key_version.map(|key_version| key_version.to_string()).unwrap_or_default());
         // `applied` stays while newer files await the program's answer.
         if let Some(in_place) = files.in_place.filter(|in_place| in_place.is_accepted) {

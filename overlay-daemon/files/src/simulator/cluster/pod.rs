@@ -23,7 +23,7 @@ pub(super) enum Kind {
     /// It has its own volume too, and takes no part in rollouts.
     Job,
     MountPath,
-    /// Its follower knows no targets, as in version 0.4.
+    /// Its follower knows no targets, as when its token does not name them.
     Old,
 }
 

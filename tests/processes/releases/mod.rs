@@ -16,7 +16,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail, ensure};
 use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::{Bytes, BytesMut};
 use overlay_client::{Checkpoint, Position};
 use overlay_protocol::codec;
@@ -72,29 +72,64 @@ fn configuration_files_and_manifests_are_valid() -> Result<()> {
 fn certificates_and_tokens_are_accepted() -> Result<()> {
     for recorded_at in recorded("recorded-at")? {
         let release = recorded_at.parent().context("a file in no folder")?;
-        let unix_ms = fs::read_to_string(&recorded_at)?.trim().parse()?;
-        let file = |name: &str| release.join("trust").join(name);
-        let key_exchange = KeyExchange::RequireHybrid;
-        let tls = Tls { certificate: file("tls.crt"), key: file("tls.key"), ca: file("ca.crt"), key_exchange };
-        let token = Token { keys: file("token-keys.json"), file: file("peer") };
-        let keys = Keys::load(&tls, &token, unix_ms).map_err(|errors| anyhow::anyhow!("{errors:?}"))?;
-        let time = Time { now: Millis(0), unix_ms };
-        let all = TopicFilter::all();
-        let local = fs::read_to_string(release.join("token"))?;
-        let daemon = Principal::Certificate(keys.current().identity().clone());
-        let peer = keys.current().peer_token().0;
-        for (token, principal, actions) in [
-            (
-                local.trim().as_bytes(),
-                Principal::Local,
-                &[Action::Publish(&all), Action::Subscribe(&all), Action::Admin][..],
-            ),
-            (&peer, daemon, &[Action::Gossip]),
-        ] {
-            let grant = keys.verifier().verify(token, &principal, time);
-            let grant = grant.map_err(|rejection| anyhow::anyhow!("{}: {rejection:?}", release.display()))?;
-            ensure!(actions.iter().all(|action| grant.permit(*action, TenantId(0)).is_ok()), "{}", release.display());
+        let trust = release.join("trust");
+        let token = Token { keys: trust.join("token-keys.json"), file: trust.join("peer") };
+        ensure_accepted(&trust, &token, &release.join("token"), &recorded_at)?;
+    }
+    Ok(())
+}
+
+/// Such a mesh still has tokens of version 1, and three files of configuration.
+#[test]
+fn the_secret_and_configuration_of_a_mesh_that_began_on_0_1_open() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let file = |name: &str| folder.path().join(name);
+    for recording in recorded("began-on-0.1")? {
+        let read = |name| anyhow::Ok(serde_json::from_slice::<Value>(&fs::read(recording.join(name))?)?);
+        for (name, text) in read("config-map.json")?["data"].as_object().context("no data")? {
+            fs::write(file(name), text.as_str().context("no text")?)?;
         }
+        for (name, encoded) in read("secrets.json")?["items"][0]["data"].as_object().context("no data")? {
+            fs::write(file(name), STANDARD.decode(encoded.as_str().context("no text")?)?)?;
+        }
+
+        let mut check = Command::new(programs::built("overlay-daemon")?);
+        check.arg("check").arg("--config").arg(file("overlay.toml"));
+        let output = run(check.arg("--peers").arg(file("peers-mesh-0.toml")))?;
+        ensure!(output.contains("overlay.toml.since-0.3"), "{output}");
+
+        // Its pods had their own certificates. The release's recorded one has the same identity.
+        let trust = recording.with_file_name("trust");
+        let token = Token { keys: file("token-keys.json"), file: file("peer") };
+        ensure_accepted(&trust, &token, &file("local"), &recording.join("recorded-at"))?;
+    }
+    Ok(())
+}
+
+/// Checks that a daemon with the certificates in `trust` accepts its own token and the `local` one.
+fn ensure_accepted(trust: &Path, token: &Token, local: &Path, recorded_at: &Path) -> Result<()> {
+    let unix_ms = fs::read_to_string(recorded_at)?.trim().parse()?;
+    let file = |name: &str| trust.join(name);
+    let key_exchange = KeyExchange::RequireHybrid;
+    let tls = Tls { certificate: file("tls.crt"), key: file("tls.key"), ca: file("ca.crt"), key_exchange };
+    let keys = Keys::load(&tls, token, unix_ms).map_err(|errors| anyhow::anyhow!("{errors:?}"))?;
+    let time = Time { now: Millis(0), unix_ms };
+    let all = TopicFilter::all();
+    let local = fs::read_to_string(local)?;
+    let daemon = Principal::Certificate(keys.current().identity().clone());
+    let peer = keys.current().peer_token().0;
+    let place = recorded_at.display();
+    for (token, principal, actions) in [
+        (
+            local.trim().as_bytes(),
+            Principal::Local,
+            &[Action::Publish(&all), Action::Subscribe(&all), Action::Admin][..],
+        ),
+        (&peer, daemon, &[Action::Gossip]),
+    ] {
+        let grant = keys.verifier().verify(token, &principal, time);
+        let grant = grant.map_err(|rejection| anyhow::anyhow!("{place}: {rejection:?}"))?;
+        ensure!(actions.iter().all(|action| grant.permit(*action, TenantId(0)).is_ok()), "{place}");
     }
     Ok(())
 }

@@ -96,7 +96,7 @@ fn the_secret_and_configuration_of_a_mesh_that_began_on_0_1_open() -> Result<()>
         let mut check = Command::new(programs::built("overlay-daemon")?);
         check.arg("check").arg("--config").arg(file("overlay.toml"));
         let output = run(check.arg("--peers").arg(file("peers-mesh-0.toml")))?;
-        ensure!(output.contains("overlay.toml.since-0.3"), "{output}");
+        ensure!(output.contains("revoked/*"), "only overlay.toml.since-0.3 has the sources: {output}");
 
         // Its pods had their own certificates. The release's recorded one has the same identity.
         let trust = recording.with_file_name("trust");

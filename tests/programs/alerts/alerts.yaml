@@ -218,7 +218,8 @@ tests:
       - { expr: *Shedding, eval_time: 29m, exp_samples: [] } # not for long enough
       - { expr: *Shedding, eval_time: 40m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *Shedding, eval_time: 60m, exp_samples: [] } # gone
-  - name: OverlayGossipThrottled goes by time, and ignores a burst each minute
+  # It goes by time, and ignores a burst each minute.
+  - name: OverlayGossipThrottled
     interval: 1m
     input_series:
       - series: overlay_gossip_throttled_time_ratio{namespace="shop",overlay_rustyonions_io_name="mesh",pod="mesh-0"}
@@ -236,7 +237,8 @@ tests:
       - { expr: *GossipThrottled, eval_time: 29m, exp_samples: [] } # not for long enough
       - { expr: *GossipThrottled, eval_time: 40m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *GossipThrottled, eval_time: 60m, exp_samples: [] } # gone
-  - name: OverlayRequestsThrottled goes by time, and ignores a burst each minute
+  # It goes by time, and ignores a burst each minute.
+  - name: OverlayRequestsThrottled
     interval: 1m
     input_series:
       - series: overlay_requests_throttled_time_ratio{namespace="shop",overlay_rustyonions_io_name="mesh",pod="mesh-0"}

@@ -1,7 +1,10 @@
 """The cache. The suite is its database, and so sees each load."""
 
+import shutil
 import signal
 
+import pytest
+from app import HERE, INSTALLED, PYTHON
 from mesh import DEADLINE, PACK, until
 from relay import BUSY
 
@@ -24,6 +27,16 @@ def test_a_message_that_it_does_not_understand_drops_all(app, sidecar, name):
     for round, message in enumerate(messages, 1):
         sidecar.publish(name, *message)
         app.refill(str(round), str(round + 1))
+
+
+def test_it_warns_of_a_message_that_it_does_not_understand_but_not_of_a_clear(app, sidecar, name):
+    app.fill(f"{name}.cleared")
+    sidecar.publish(f"{name}.cleared", {"clear": True})
+    app.refill("new", "newer")
+    app.fill(name)
+    sidecar.publish(name, [42])
+    until(lambda: f"a message on {name} has emptied the cache, because it is no array of strings" in app.process.log())
+    assert app.process.log().count("has emptied the cache") == 1
 
 
 def test_invalidate_reaches_this_replica_at_once_and_others_soon(world, language, relayed, relay, bystander, name):
@@ -75,6 +88,18 @@ def test_it_is_bounded_and_keeps_no_error(app, name):
 def test_entries_end_with_their_lifetime(app, name):
     app.fill(name, ttl=3)
     app.until_cached("a", "new")
+
+
+@pytest.mark.parametrize("language", ["python", "node", "go"])
+def test_entries_end_after_an_hour_unless_they_are_to_have_no_end(world, sidecar, language):
+    commands = {
+        "python": [PYTHON, HERE / "lifetime/hour.py"],
+        "node": ["node", shutil.copy(HERE / "lifetime/hour.mjs", INSTALLED)],
+        # With this tag, Go's clock jumps to the end of each sleep.
+        "go": ["go", "run", "-C", HERE, "-tags", "faketime", "./lifetime"],
+    }
+    program = world.process(commands[language], sidecar)
+    assert program.wait(10 * DEADLINE) == 0, program.log()
 
 
 def test_it_is_bypassed_without_its_sidecar_and_survives_the_reconnect(app, sidecar, bystander, name):

@@ -55,6 +55,16 @@ def test_a_missing_token_file_is_named_and_awaited(world, language, sidecar, nam
     publishing.result(DEADLINE)
 
 
+def test_a_token_file_may_have_a_byte_order_mark(world, language, sidecar, name):
+    file = world.folder / "token"
+    app = world.app(language, sidecar, OVERLAY_TOKEN_FILE=str(file))
+    token = sidecar.token_file.read_text().strip() + "\r\n"
+    file.write_text(token, "utf-8-sig")
+    app.call("publish", topic=name, data=1, timeout=10)
+    file.write_text(token, "utf-16")
+    assert "save its file as UTF-8" in app.failure("publish", topic=name, data=1, timeout=0.2).detail
+
+
 def test_no_answer_names_the_address(app, sidecar, name):
     url = sidecar.url.replace("http:", "https:")
     app.call("connect", url=url)

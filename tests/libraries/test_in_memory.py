@@ -1,5 +1,7 @@
 """The client for an application's own tests. Each test with `either` shows that a sidecar gives the same results."""
 
+import time
+
 import pytest
 from app import stored
 from mesh import DEADLINE, until
@@ -45,6 +47,17 @@ def test_values(either, name):
     for key in keys[:2]:
         until(lambda key=key: (key, False) in either.changes)
         until(lambda key=key: either.call("get", key=key, timeout=DEADLINE) == {"value": None, "current": True})
+
+
+@pytest.mark.parametrize("data", ["small", "large" * 14_000], ids=["small", "large"])
+def test_a_value_shows_its_end(either, name, data):
+    before = time.time()
+    either.call("set", key=name, data=data, ttl=7200)
+    after = time.time()
+    either.call("open_watch", keys=[name])
+    ends = either.call("ends", key=name)
+    assert ends == 3 * ends[:1]
+    assert before - 1 <= ends[0] - 7200 <= after + 1
 
 
 def test_get_with_a_prefix_names_the_method_for_prefixes(either):

@@ -216,6 +216,19 @@ def test_closing_the_client_sends_the_keys_of_a_failed_invalidation(writer, rela
     until_all_arrived(witness, ["a"])
 
 
+# Go runs nothing when `main` returns.
+@pytest.mark.parametrize("language", ["threads", "asyncio", "node"])
+def test_a_program_that_ends_sends_the_keys_of_a_failed_invalidation(writer, relay, witness):
+    # Each attempt is followed by a pause of a second, in which the program could end.
+    relay.faults.extend([BUSY] * 2)
+    writer.call("close", what="cache")
+    writer.failure("invalidate", keys=["a"], timeout=0.1)
+    writer.process.stdin.close()
+    assert writer.process.wait(DEADLINE) == 0
+    assert [exchange.status for exchange in relay.requests("POST")] == [503, 503, 200]
+    until_all_arrived(witness, ["a"])
+
+
 @pytest.mark.parametrize("outage", ["end", "freeze"])
 def test_closing_the_client_in_an_outage_ends_it_and_its_calls(app, sidecar, name, outage):
     app.fill(name)
@@ -236,6 +249,7 @@ def test_retries_keep_no_process_alive(app, sidecar, name, outage):
     app.call("close", what="cache")
     app.process.stdin.close()
     assert app.process.wait(DEADLINE) == 0
+    assert app.language == "go" or f"invalidations on {name}" in app.process.log()
 
 
 @pytest.mark.parametrize("language", ["node"])

@@ -88,6 +88,21 @@ def test_a_go_cache_that_keeps_nothing_says_so(world, argument, option):
     assert [app.lookup("a"), app.lookup("a")] == 2 * [("old", "database")]
 
 
+def test_go_names_a_duration_without_a_unit(world):
+    app = world.app_in_memory("go")
+    # The application passes this as 3600 nanoseconds.
+    bare = 3600.5e-9
+    advice = "3600 * time.Second"
+    assert advice in str(app.failure("set", key="k", data=1, ttl=bare))
+    assert advice in str(app.failure("subscribe", topics=["t"], since=bare))
+    app.call("open_publisher", topic="t", timeout=bare)
+    app.call("enqueue", events=[1])
+    assert advice in str(app.results()[0])
+    app.call("open_cache", topic="t", ttl=bare)
+    until(lambda: advice in app.process.log())
+    app.call("set", key="k", data=1, ttl=0.001)
+
+
 def test_a_go_cache_without_a_loader_only_invalidates(world):
     app = world.app_in_memory("go")
     app.call("open_cache", topic="t", how="without a loader")

@@ -74,7 +74,7 @@ await client.close();
     "go": """
 package main
 import ("context"; "encoding/json"; "fmt"; "log"; "time"; "overlay.rustyonions.io/overlay")
-var _, _ = json.Valid, log.Fatal
+var _, _, _ = json.Valid, log.Fatal, time.Now
 var database = map[string]int{"tea": 3}
 func readPrice(_ context.Context, key string) (int, error) { return database[key], nil }
 func writePrice(key string, price int) { database[key] = price }

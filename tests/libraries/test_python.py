@@ -3,6 +3,7 @@
 import pytest
 from app import HERE, PYTHON, stored
 from mesh import DEADLINE, until
+from relay import BUSY
 
 
 def run(world, sidecar, program, *arguments):
@@ -56,6 +57,12 @@ def test_invalidate_works_at_exit_where_no_threads_can_start(world, sidecar, nam
     witness = sidecar.witness(name)
     run(world, sidecar, "process.py", "invalidates_at_exit", name)
     assert until(witness.invalidated) == ["a"]
+
+
+def test_a_child_of_multiprocessing_sends_its_keys_when_it_ends(world, relay, name):
+    relay.faults.append(BUSY)
+    run(world, relay, "process.py", "fails_to_invalidate_in_a_child", name)
+    assert [exchange.status for exchange in relay.requests("POST")] == [503, 200]
 
 
 def test_a_hit_in_one_of_many_threads_blocks_no_invalidation(world, sidecar, name):

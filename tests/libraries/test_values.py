@@ -1,6 +1,7 @@
 """Values, and the watched map."""
 
 import signal
+import time
 
 import pytest
 from app import COMMANDS, stored
@@ -73,6 +74,42 @@ def test_a_value_without_a_type_is_an_octet_stream(app, sidecar, name):
         app.call("watched_key", key=name)["value"],
     ]
     assert [value["content_type"] for value in values] == 3 * ["application/octet-stream"]
+
+
+def test_a_value_shows_the_end_that_nobody_chose(app, name):
+    app.call("set", key=name, data=1)
+    app.call("open_watch", keys=[name])
+    days = [round((end - time.time()) / 86_400) for end in app.call("ends", key=name)]
+    assert days == [30] * 3
+
+
+def test_json_may_begin_with_a_byte_order_mark(app, sidecar, name):
+    content = '\ufeff{"on": false}'.encode()
+    app.call("subscribe", topics=[name])
+    for method, path in [("PUT", f"/values/{name}"), ("POST", f"/topics/{name}")]:
+        with sidecar.open(method, path, content, {"Content-Type": "application/json"}) as response:
+            assert response.status < 300
+    app.call("open_watch", keys=[name])
+    found = [
+        app.call("get", key=name, timeout=DEADLINE)["value"]["data"],
+        data(app.call("list", keys=[name], timeout=DEADLINE))[name],
+        data(app.call("watched"))[name],
+        *app.data(1),
+    ]
+    assert found == [{"on": False}] * 4
+
+
+@pytest.mark.parametrize("read", ["get", "list", "open_watch", "next"])
+def test_node_says_that_it_rounds_an_id(world, sidecar, name, read):
+    app = world.app("node", sidecar)
+    app.call("subscribe", topics=[f"{name}/*"])
+    for key, number in [("exact", 2**53 - 1), ("float", 6.02e23), ("id", 2**63 + 1)]:
+        key = f"{name}/{key}"
+        sidecar.write("PUT", f"/values/{key}", {"ids": [number]})
+        sidecar.publish(key, {"ids": [number]})
+        app.call(read, key=key, keys=[key], count=1, timeout=DEADLINE)
+    until(lambda: f"{name}/id has an integer beyond 2^53" in app.process.log())
+    assert app.process.log().count("2^53") == 1
 
 
 def test_a_watch_does_not_go_back_after_a_late_download(relayed, relay, sidecar, name):

@@ -20,7 +20,7 @@ def main() -> None:
         loaded.add(key)
         return Path(folder, key).read_text().strip()
 
-    cache = Client().cache("cache", load, ttl=3600)
+    cache = Client().cache("cache", load)
     previous: list[str] = []
     while True:
         loaded.clear()

@@ -30,7 +30,7 @@ def main() -> None:
     name = sys.argv[1] if len(sys.argv) > 1 else socket.gethostname()
 
     client = Client()
-    prices = client.cache("prices", read_price, ttl=3600)
+    prices = client.cache("prices", read_price)
     flags = client.watch("flags/*")
 
     previous = ""

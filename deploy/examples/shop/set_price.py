@@ -19,7 +19,7 @@ def main() -> None:
     price = int(sys.argv[2])
 
     with Client() as client:
-        prices = client.cache("prices", read_price, ttl=3600)
+        prices = client.cache("prices", read_price)
         # In the other order, a replica could load the old price again, and keep it.
         write_price(product, price)
         prices.invalidate(product)

@@ -25,7 +25,8 @@ func WithMaxEntries(count int) CacheOption {
 	return func(o *cacheOptions) { o.maxEntries = max(count, 0) }
 }
 
-// WithTTL sets the lifetime of an entry. By default, and with 0, it has no end.
+// WithTTL sets the lifetime of an entry. The default is one hour, which limits the harm of an invalidation that never
+// comes. With 0, an entry has no end.
 func WithTTL(ttl time.Duration) CacheOption { return func(o *cacheOptions) { o.ttl = ttl } }
 
 // CacheStats says how the calls of [Cache.Get] were served. Each call counts once.
@@ -54,13 +55,16 @@ type Cache[V any] struct {
 // It logs a warning for an option with which the cache keeps nothing. If load is nil, the cache can invalidate keys, and
 // each Get returns an error.
 func NewCache[V any](client *Client, topic string, load func(ctx context.Context, key string) (V, error), options ...CacheOption) *Cache[V] {
-	o := apply(cacheOptions{maxEntries: 10_000}, options)
+	o := apply(cacheOptions{maxEntries: 10_000, ttl: time.Hour}, options)
 	// Released programs may pass such arguments, so they cause no panic.
 	if o.maxEntries == 0 {
 		client.warn("the cache of " + topic + " keeps nothing: pass a positive number to WithMaxEntries")
 	}
 	if o.ttl < 0 {
 		client.warn("the cache of " + topic + " keeps nothing: pass a positive duration to WithTTL, or 0 for no end")
+	}
+	if err := checkUnit("WithTTL", o.ttl); err != nil {
+		client.warn("the cache of " + topic + " keeps next to nothing: " + err.Error())
 	}
 	if load == nil {
 		load = missingLoader[V]
@@ -177,7 +181,12 @@ func (c *Cache[V]) handleNext(connection *connection) error {
 		return err
 	}
 	// Repeats are not skipped, because a publisher may use an id again.
-	if event.OverlayTopic == "" && event.Type != gapType {
+	switch {
+	case event.OverlayTopic != "":
+		c.handleMessage(&event)
+	case event.Type == gapType:
+		c.store.dropAll()
+	default:
 		if err := event.handleNotice(connection); err != nil {
 			return err
 		}
@@ -185,13 +194,22 @@ func (c *Cache[V]) handleNext(connection *connection) error {
 		if event.isIsolated() {
 			c.store.dropAll()
 		}
-	} else if keys, isUnderstood := invalidatedKeys(&event); isUnderstood {
-		c.store.drop(keys...)
-	} else {
-		c.store.dropAll()
 	}
 	c.position = event.OverlayPosition
 	return nil
+}
+
+func (c *Cache[V]) handleMessage(event *cloudEvent) {
+	if keys, isUnderstood := invalidatedKeys(event); isUnderstood {
+		c.store.drop(keys...)
+		return
+	}
+	c.store.dropAll()
+	var members map[string]bool
+	if json.Unmarshal(event.Data, &members) != nil || len(members) != 1 || !members["clear"] {
+		c.stream.client.warn("a message on " + c.topic + " has emptied the cache, because it is no array of strings: " +
+			`publish keys as in ["42"], with the content type application/json`)
+	}
 }
 
 // invalidatedKeys understands an array of strings, and a pack of such arrays and strings.

@@ -20,6 +20,8 @@ const (
 	// The sidecar delivers JSON as Base64 if it has more than 63 levels, and a pack is one of them.
 	maxDepth       = 62
 	maxNumberBytes = 1000
+	// Some editors begin a file with it.
+	byteOrderMark = "\ufeff"
 )
 
 // It matches each escape in a string. Its group matches half a surrogate pair.
@@ -108,13 +110,21 @@ var jsonTypes = regexp.MustCompile(`(?i)^[^;]*[/+]json\s*(;|$)`)
 
 func (p payload) bytes(contentType string) []byte {
 	if p.Base64 != nil {
-		return p.Base64
+		return withoutMark(p.Base64, contentType)
 	}
 	var text string
 	if !jsonTypes.MatchString(contentType) && json.Unmarshal(p.Data, &text) == nil {
 		return []byte(text)
 	}
 	return p.Data
+}
+
+// withoutMark removes the byte order mark from JSON, since [json.Unmarshal] would refuse it.
+func withoutMark(data []byte, contentType string) []byte {
+	if rest, hasMark := bytes.CutPrefix(data, []byte(byteOrderMark)); hasMark && jsonTypes.MatchString(contentType) {
+		return rest
+	}
+	return data
 }
 
 // matches reports whether one of these names and prefixes covers a key or topic.
@@ -127,4 +137,12 @@ func matches(names []string, name string) bool {
 
 func milliseconds(duration time.Duration) string {
 	return fmt.Sprintf("%dms", (duration + time.Millisecond - 1).Milliseconds())
+}
+
+// checkUnit finds a number of seconds that was passed without its unit, such as 3600, and so stands for nanoseconds.
+func checkUnit(name string, duration time.Duration) error {
+	if duration <= 0 || duration >= 10*time.Millisecond || duration%time.Millisecond == 0 {
+		return nil
+	}
+	return fmt.Errorf("%s is %d nanoseconds: give it a unit, as in %[2]d * time.Second", name, duration)
 }

@@ -51,6 +51,8 @@ type reader struct {
 type storedValue struct {
 	content
 	version string
+	// It is empty for a value without an end.
+	expires string
 	expiry  *time.Timer
 }
 
@@ -206,7 +208,7 @@ func (e *exchange) watch(lifetime context.Context, names []string) *connection {
 // change returns the value as a watch gets it. A list takes that form too.
 func (v *storedValue) change(key string) object {
 	data := base64.StdEncoding.EncodeToString(v.bytes)
-	return object{"type": "set", "key": key, "version": v.version, "content_type": v.contentType, "data_base64": data}
+	return object{"type": "set", "key": key, "version": v.version, "expires": v.expires, "content_type": v.contentType, "data_base64": data}
 }
 
 func (e *exchange) list(names []string) []object {
@@ -226,6 +228,7 @@ func (e *exchange) get(key string) response {
 		return response{status: http.StatusNotFound, header: header}
 	}
 	header.Set("Overlay-Version", value.version)
+	header.Set("Overlay-Expires", value.expires)
 	header.Set("Content-Type", value.contentType)
 	return response{http.StatusOK, header, bytes.Clone(value.bytes)}
 }
@@ -235,6 +238,7 @@ func (e *exchange) set(key string, body content, ttl string) (response, []*conne
 	e.versions++
 	value := &storedValue{content: body, version: fmt.Sprintf("%032x", e.versions)}
 	if lifetime, err := time.ParseDuration(ttl); err == nil {
+		value.expires = time.Now().Add(lifetime).UTC().Format(time.RFC3339Nano)
 		value.expiry = time.AfterFunc(lifetime, func() { e.expire(key, value) })
 	}
 	e.values[key] = value

@@ -16,7 +16,7 @@ const (
 	maxQueuedKeyBytes = 16 << 20
 	// A message grows only to this size, but a single key may be larger.
 	invalidationBytes = 256 << 10
-	// Caches empty themselves for any message that is no array of strings.
+	// The message for all keys.
 	clearMessage = `{"clear":true}`
 )
 

@@ -55,6 +55,9 @@ func (c *Client) Publish(ctx context.Context, topic string, data any, options ..
 }
 
 func (c *Client) publish(ctx context.Context, topic string, body content, o publishOptions) (string, *Error) {
+	if err := checkUnit("WithTimeout", o.timeout); err != nil {
+		return "", &Error{Detail: err.Error()}
+	}
 	header := http.Header{}
 	for name, value := range map[string]string{"Overlay-Sender": o.sender, "Traceparent": o.traceparent} {
 		if strings.ContainsFunc(value, unicode.IsControl) {

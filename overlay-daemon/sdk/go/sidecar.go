@@ -207,7 +207,10 @@ func readToken(token, file string) (string, error) {
 		}
 		token = string(content)
 	}
-	token = strings.TrimSpace(token)
+	token = strings.TrimSpace(strings.TrimPrefix(token, byteOrderMark))
+	if strings.ContainsRune(token, 0) {
+		return "", errors.New("the token seems to be UTF-16: save its file as UTF-8")
+	}
 	if token == "" || strings.ContainsFunc(token, func(r rune) bool { return r < '!' || r > '~' }) {
 		return "", errors.New("the token is empty, or has characters that no token has")
 	}

@@ -106,11 +106,14 @@ func (e *cloudEvent) handleNotice(c *connection) error {
 // A SubscribeOption says where a subscription begins. Without one, it begins now.
 type SubscribeOption func(*subscribeOptions)
 
-type subscribeOptions struct{ since, after string }
+type subscribeOptions struct {
+	since *time.Duration
+	after string
+}
 
 // Since begins with the messages of this last span of time.
 func Since(span time.Duration) SubscribeOption {
-	return func(o *subscribeOptions) { o.since = milliseconds(span) }
+	return func(o *subscribeOptions) { o.since = &span }
 }
 
 // After resumes at the [Subscription.Position] of an earlier subscription.
@@ -133,10 +136,14 @@ type Subscription struct {
 // Subscribe subscribes to topics and prefixes, and returns once the sidecar has accepted that. The subscription outlasts ctx.
 func (c *Client) Subscribe(ctx context.Context, topics []string, options ...SubscribeOption) (*Subscription, error) {
 	o := apply(subscribeOptions{}, options)
-	s := &Subscription{stream: newStream(c, topics...), query: url.Values{"topic": slices.Clone(topics)}, seen: map[[sha256.Size]byte]bool{}}
-	if o.since != "" {
-		s.query.Set("since", o.since)
+	query := url.Values{"topic": slices.Clone(topics)}
+	if o.since != nil {
+		if err := checkUnit("Since", *o.since); err != nil {
+			return nil, fmt.Errorf("overlay: %w", err)
+		}
+		query.Set("since", milliseconds(*o.since))
 	}
+	s := &Subscription{stream: newStream(c, topics...), query: query, seen: map[[sha256.Size]byte]bool{}}
 	s.setPosition(o.after)
 	ctx, cancel := c.bound(ctx, defaultTimeout)
 	defer cancel()

@@ -3,6 +3,7 @@ package overlay
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"net/http"
 	"net/url"
 	"strings"
@@ -16,6 +17,8 @@ type Value struct {
 	ContentType string
 	// Later versions sort higher.
 	Version string
+	// Expires is when the value's lifetime ends. It is zero if the value has no end.
+	Expires time.Time
 }
 
 // An Answer is the answer for one key.
@@ -37,8 +40,8 @@ type Listing struct {
 // An entry is a value in a list or watch.
 type entry struct {
 	payload
-	Key, Version, Object string
-	ContentType          string `json:"content_type"`
+	Key, Version, Object, Expires string
+	ContentType                   string `json:"content_type"`
 }
 
 // resolve returns the value, and reads its content if that is too large for the entry.
@@ -46,8 +49,14 @@ func (c *Client) resolve(ctx context.Context, e *entry) (Answer, error) {
 	if e.Object != "" {
 		return c.Get(ctx, e.Key)
 	}
-	value := Value{e.bytes(e.ContentType), cmp.Or(e.ContentType, "application/octet-stream"), e.Version}
+	value := Value{e.bytes(e.ContentType), cmp.Or(e.ContentType, "application/octet-stream"), e.Version, parseEnd(e.Expires)}
 	return Answer{&value, true}, nil
+}
+
+// parseEnd returns the zero time for a value that has no end, and so no text for it.
+func parseEnd(text string) time.Time {
+	end, _ := time.Parse(time.RFC3339, text)
+	return end
 }
 
 func valuePath(key string) string { return "/values/" + url.PathEscape(key) }
@@ -66,13 +75,22 @@ func (c *Client) Get(ctx context.Context, key string) (Answer, error) {
 	}
 	answer := Answer{Current: found.header.Get("Overlay-Current") == "true"}
 	if found.status != http.StatusNotFound {
-		answer.Value = &Value{found.content, found.header.Get("Content-Type"), found.header.Get("Overlay-Version")}
+		contentType := found.header.Get("Content-Type")
+		answer.Value = &Value{
+			Data:        withoutMark(found.content, contentType),
+			ContentType: contentType,
+			Version:     found.header.Get("Overlay-Version"),
+			Expires:     parseEnd(found.header.Get("Overlay-Expires")),
+		}
 	}
 	return answer, nil
 }
 
 // Set sets a key to bytes, text or JSON, and returns the version. With a ttl of 0, it lasts as long as the mesh allows.
 func (c *Client) Set(ctx context.Context, key string, data any, ttl time.Duration) (string, error) {
+	if err := checkUnit("the ttl", ttl); err != nil {
+		return "", fmt.Errorf("overlay: %w", err)
+	}
 	body, err := encode(data)
 	if err != nil {
 		return "", err

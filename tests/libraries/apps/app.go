@@ -128,6 +128,23 @@ func listing(l overlay.Listing) object {
 	return object{"values": values, "current": l.Current, "remembers_since": l.RemembersSince.UnixMilli()}
 }
 
+// ends returns the end of a value, as a read, a list and the watch have it.
+func ends(ctx context.Context, key string) (result []any, err error) {
+	read, readErr := client.Get(ctx, key)
+	listed, listErr := client.List(ctx, []string{key})
+	if err := cmp.Or(readErr, listErr); err != nil {
+		return nil, err
+	}
+	for _, v := range []overlay.Value{*read.Value, listed.Values[key], *watch.Get(key).Value} {
+		if v.Expires.IsZero() {
+			result = append(result, nil)
+		} else {
+			result = append(result, float64(v.Expires.UnixMilli())/1000)
+		}
+	}
+	return result, nil
+}
+
 func load(ctx context.Context, key string) (string, error) {
 	number := loadCount.Add(1)
 	rows := make(chan command, 1)
@@ -288,8 +305,13 @@ func run(ctx context.Context, c command) (result any, err error) {
 		result = listing(watch.List())
 	case "watched_key":
 		result = answer(watch.Get(c.Key))
+	case "ends":
+		return ends(ctx, c.Key)
 	case "open_cache":
-		options := []overlay.CacheOption{overlay.WithTTL(seconds(c.TTL))}
+		var options []overlay.CacheOption
+		if c.TTL != 0 {
+			options = append(options, overlay.WithTTL(seconds(c.TTL)))
+		}
 		if c.MaxEntries != 0 {
 			options = append(options, overlay.WithMaxEntries(c.MaxEntries))
 		}

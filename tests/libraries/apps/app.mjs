@@ -118,6 +118,11 @@ const commands = {
   },
   watched: () => listing(open.watch.list()),
   watched_key: ({ key }) => answer(open.watch.get(key)),
+  async ends({ key }) {
+    const { client, watch } = open;
+    const found = [(await client.get(key)).value, (await client.list(key)).values.get(key), watch.get(key).value];
+    return found.map(({ expires }) => (expires ? expires.getTime() / 1000 : null));
+  },
   open_cache({ topic, max_entries: maxEntries, ttl }) {
     open.cache = open.client.cache(topic, load, { maxEntries, ttl: ms(ttl) });
   },

@@ -1,4 +1,4 @@
-"""A value's content type changes nothing that a program for version 0.10 does with a value."""
+"""A value's content type and end change nothing that a program for version 0.10 does with a value."""
 
 import copy
 import dataclasses
@@ -11,7 +11,7 @@ from unittest import mock
 from rustyonions_overlay import Client, Value
 
 with Client.in_memory() as client:
-    version = client.set("flag", False)
+    version = client.set("flag", False, ttl=60)
     value = client.get("flag").value
 
 untyped = Value(data=False, version=version)
@@ -22,6 +22,7 @@ assert Value(**dataclasses.asdict(value)) == value
 assert dataclasses.replace(value, data=True) == Value(data=True, version=version)
 for duplicate in [copy.copy(value), copy.deepcopy(value), pickle.loads(pickle.dumps(value))]:
     assert (duplicate, duplicate.content_type) == (value, "application/json")
+    assert value.expires and duplicate.expires == value.expires
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True, slots=True)

@@ -70,6 +70,10 @@ def answer(answer):
     return {"value": value(answer.value), "current": answer.current}
 
 
+def end(value):
+    return value.expires and value.expires.timestamp()
+
+
 def listing(listing):
     since = listing.remembers_since and round(listing.remembers_since.timestamp() * 1000)
     values = {key: value(each) for key, each in listing.values.items()}

@@ -2,7 +2,9 @@
 
 import asyncio
 import atexit
+import contextlib
 import logging
+import multiprocessing
 import os
 import socket
 import sys
@@ -67,6 +69,17 @@ def invalidates_at_exit(name):
     cache = Client().cache(name, str)
     atexit.register(cache.invalidate, "a")
     atexit.register(setattr, threading.Thread, "start", refuse)
+
+
+def fails_to_invalidate_in_a_child(name):
+    def work():
+        with contextlib.suppress(OverlayError):
+            cache.invalidate("a", timeout=0.1)
+
+    cache = Client().cache(name, str)
+    child = multiprocessing.get_context("fork").Process(target=work)
+    child.start()
+    child.join()
 
 
 def closes_while_connecting(name):

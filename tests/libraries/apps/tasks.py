@@ -12,6 +12,7 @@ from conversions import (
     caller,
     database,
     decode,
+    end,
     event,
     failure,
     listing,
@@ -129,6 +130,14 @@ class App:
 
     async def watched_key(self, key):
         return answer(self.watch.get(key))
+
+    async def ends(self, key):
+        found = [
+            (await self.client.get(key)).value,
+            (await self.client.list(key)).values[key],
+            self.watch.get(key).value,
+        ]
+        return [end(value) for value in found]
 
     async def open_cache(self, topic, **rest):
         async def load(key):

@@ -12,6 +12,7 @@ from conversions import (
     caller,
     database,
     decode,
+    end,
     event,
     failure,
     listing,
@@ -118,6 +119,10 @@ class App:
 
     def watched_key(self, key):
         return answer(self.watch.get(key))
+
+    def ends(self, key):
+        found = [self.client.get(key).value, self.client.list(key).values[key], self.watch.get(key).value]
+        return [end(value) for value in found]
 
     def open_cache(self, topic, **rest):
         def load(key):

@@ -6,15 +6,18 @@ import { Entries } from "./entries.js";
 import { OverlayError } from "./error.js";
 import { Flight } from "./flight.js";
 import { CALL, type CallOptions, checkOptions } from "./options.js";
-import { ALL, type Keys, Outbox } from "./outbox.js";
+import { ALL, CLEAR, type Keys, Outbox } from "./outbox.js";
 import { Stream } from "./stream.js";
 import { type CloudEvent, GAP, handleNotice, isIsolated, packed } from "./subscription.js";
 import type { Transport } from "./transport.js";
 
+/** It limits the harm of an invalidation that never comes. */
+const DEFAULT_TTL = 3_600_000;
+
 export interface CacheOptions {
   /** Beyond this number, the least recently used entry is evicted. The default is 10,000. */
   maxEntries?: number;
-  /** The lifetime of an entry, in milliseconds. By default, it has no end. */
+  /** The lifetime of an entry, in milliseconds. The default is one hour. With `Infinity`, it has no end. */
   ttl?: number;
 }
 
@@ -36,6 +39,7 @@ function invalidatedKeys(event: CloudEvent): Keys {
 
 /** A read-through cache. */
 export class Cache<V> {
+  readonly #transport: Transport;
   readonly #stream: Stream<CloudEvent>;
   readonly #outbox: Outbox;
   readonly #topic: string;
@@ -51,9 +55,11 @@ export class Cache<V> {
   /** @internal */
   constructor(transport: Transport, topic: string, load: (key: string) => V | PromiseLike<V>, options: CacheOptions) {
     const maxEntries = options.maxEntries ?? 10_000;
-    this.#ttl = options.ttl ?? Infinity;
-    if (!(maxEntries >= 1 && this.#ttl > 0)) throw new RangeError("maxEntries and ttl must be positive");
+    this.#ttl = options.ttl ?? DEFAULT_TTL;
+    if (!(maxEntries >= 1 && this.#ttl > 0))
+      throw new RangeError("maxEntries and ttl must be positive: for entries without an end, pass ttl: Infinity");
     this.#entries = new Entries(maxEntries);
+    this.#transport = transport;
     this.#topic = topic;
     this.#load = load;
     this.#outbox = new Outbox(transport, topic);
@@ -165,13 +171,24 @@ export class Cache<V> {
   #handle(event: CloudEvent, connection: Connection<CloudEvent>): void {
     if (event.overlaytopic !== undefined) {
       // Repeats are not skipped, because a publisher may use an id again.
-      this.#drop(invalidatedKeys(event));
+      this.#handleMessage(event);
     } else {
       // Behind a cut, the mesh can lose a message without a gap.
       if (event.type === GAP || isIsolated(event)) this.#drop(ALL);
       handleNotice(event, connection);
     }
     this.#position = event.overlayposition;
+  }
+
+  #handleMessage(event: CloudEvent): void {
+    const keys = invalidatedKeys(event);
+    this.#drop(keys);
+    if (keys === ALL && JSON.stringify(event.data) !== JSON.stringify(CLEAR)) {
+      this.#transport.warn(
+        `a message on ${this.#topic} has emptied the cache, because it is no array of strings: ` +
+          'publish keys as in ["42"], with the content type application/json',
+      );
+    }
   }
 
   #drop(keys: Keys): void {

@@ -49,6 +49,21 @@ export function encodeJson(data: unknown): Uint8Array {
   return Buffer.from(text);
 }
 
+/** Whether parsed JSON has a number that may have been an integer of 54 to 64 bits. */
+export function hasRoundedInteger(data: unknown): boolean {
+  // A value may have more levels than the call stack.
+  const pending = [data];
+  while (pending.length > 0) {
+    const item = pending.pop();
+    if (typeof item === "number") {
+      if (Math.abs(item) > Number.MAX_SAFE_INTEGER && Math.abs(item) <= 2 ** 64) return true;
+    } else if (typeof item === "object" && item !== null && !isBinary(item)) {
+      for (const member of Array.isArray(item) ? item : Object.values(item)) pending.push(member);
+    }
+  }
+  return false;
+}
+
 export function wellFormed(text: string): string {
   if (/\p{Surrogate}/u.test(text)) throw new TypeError("a string has half a surrogate pair");
   return text;

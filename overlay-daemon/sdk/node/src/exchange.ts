@@ -21,6 +21,7 @@ interface Reader {
 
 interface Stored extends Content {
   version: string;
+  expires?: string;
   expiry?: NodeJS.Timeout;
 }
 
@@ -41,8 +42,8 @@ function messageData({ type, bytes }: Content): object {
   return type.startsWith("text/") ? { data: buffer.toString() } : { data_base64: buffer.toString("base64") };
 }
 
-function entry(key: string, { version, type, bytes }: Stored): object {
-  return { key, version, content_type: type, data_base64: Buffer.from(bytes).toString("base64") };
+function entry(key: string, { version, expires, type, bytes }: Stored): object {
+  return { key, version, expires, content_type: type, data_base64: Buffer.from(bytes).toString("base64") };
 }
 
 function push(connection: Connection<unknown>, event: object): void {
@@ -133,7 +134,12 @@ export class Exchange extends Transport {
   #get(key: string): Response {
     const stored = this.#values.get(key);
     if (!stored) return { status: 404, headers: CURRENT, body: Buffer.alloc(0) };
-    const headers = { ...CURRENT, "overlay-version": stored.version, "content-type": stored.type };
+    const headers = {
+      ...CURRENT,
+      "overlay-version": stored.version,
+      "overlay-expires": stored.expires,
+      "content-type": stored.type,
+    };
     return { status: 200, headers, body: Buffer.from(stored.bytes) };
   }
 
@@ -147,6 +153,8 @@ export class Exchange extends Transport {
   async #set(key: string, content: Content, ttl: number): Promise<{ version: string }> {
     clearTimeout(this.#values.get(key)?.expiry);
     const stored: Stored = { ...content, version: (++this.#versions).toString(16).padStart(32, "0") };
+    const end = new Date(Date.now() + ttl);
+    if (!Number.isNaN(end.getTime())) stored.expires = end.toISOString();
     if (ttl <= MAX_TIMER) stored.expiry = setTimeout(() => void this.#delete(key), ttl).unref();
     this.#values.set(key, stored);
     await broadcast(this.#watchers, key, { type: "set", ...entry(key, stored) });

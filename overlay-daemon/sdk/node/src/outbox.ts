@@ -12,12 +12,14 @@ const MAX_QUEUED_KEYS = 100_000;
 const MAX_QUEUED_BYTES = 16 << 20;
 /** A message grows only to this size, but a single key may be larger. */
 const MESSAGE_BYTES = 256 << 10;
-/** Closing the client waits for so many milliseconds. */
+/** Closing the client, or the end of the program, waits for so many milliseconds. */
 const CLOSE_TIMEOUT = 5_000;
 
 /** Stands for all keys. */
 export const ALL = Symbol("all keys");
 export type Keys = readonly string[] | typeof ALL;
+/** The message for all keys. */
+export const CLEAR = { clear: true };
 
 /** The content of one message, and the calls that wait for it. */
 interface Batch {
@@ -52,6 +54,19 @@ function replace(batch: Batch, successors: Batch[]): void {
 
 function fail(batch: Batch, error: OverlayError): void {
   for (const call of batch.calls) call.finish(error);
+}
+
+/** The outboxes that have keys to send, and have not had their last chance. They share one listener. */
+const unflushed = new Set<Outbox>();
+
+function flushBeforeExit(): void {
+  for (const outbox of unflushed) void outbox.close();
+}
+
+function setUnflushed(outbox: Outbox, isUnflushed: boolean): void {
+  if (isUnflushed && unflushed.size === 0) process.on("beforeExit", flushBeforeExit);
+  if (isUnflushed) unflushed.add(outbox);
+  else if (unflushed.delete(outbox) && unflushed.size === 0) process.off("beforeExit", flushBeforeExit);
 }
 
 /** Packs keys into messages, and sends one at a time until each is accepted, also after its callers have given up. */
@@ -90,11 +105,13 @@ export class Outbox {
       // Calls that follow each other without a pause share the first message.
       this.#sending ??= Promise.resolve().then(() => this.#run());
       this.#transport.parts.add(this);
+      setUnflushed(this, true);
     });
   }
 
   /** Waits a while for the keys that are left. The client calls it before it closes its transport. */
   async close(): Promise<void> {
+    setUnflushed(this, false);
     await new Promise<void>((resolve) => {
       const stopLimit = onLimit({ timeout: CLOSE_TIMEOUT }, resolve);
       void Promise.resolve(this.#sending).then(stopLimit).then(resolve);
@@ -161,6 +178,7 @@ export class Outbox {
     for (let batch = this.#dequeue(); batch; batch = this.#dequeue()) await this.#deliver(batch);
     this.#sending = undefined;
     this.#transport.parts.delete(this);
+    setUnflushed(this, false);
   }
 
   async #deliver(batch: Batch): Promise<void> {
@@ -192,8 +210,7 @@ export class Outbox {
   async #publish(keys: Keys): Promise<OverlayError | undefined> {
     try {
       await publish(this.#transport, this.#topic, {
-        // Caches empty themselves for any message that is no array of strings.
-        content: encode(keys === ALL ? { clear: true } : keys),
+        content: encode(keys === ALL ? CLEAR : keys),
         timeout: Infinity,
         isBackground: true,
         onRetry: (error) => (this.#failure = error),

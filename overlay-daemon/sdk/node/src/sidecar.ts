@@ -58,6 +58,7 @@ export class Sidecar extends Transport {
     const tokenFile = options.tokenFile || process.env.OVERLAY_TOKEN_FILE || "";
     if (!token && !tokenFile) throw new TypeError("set OVERLAY_TOKEN_FILE, or pass tokenFile or token");
     this.#url = new URL(url);
+    // This also trims a byte order mark, with which some editors begin a file.
     this.#readToken = () => (token || readTokenFile(tokenFile)).trim();
     this.isTokenRenewable = !token;
     this.#agent = new this.#protocol.Agent({ keepAlive: true, maxFreeSockets: 16 });
@@ -92,6 +93,7 @@ export class Sidecar extends Transport {
       const attempt = { isConnected: false, deadline };
       try {
         const token = this.#readToken();
+        if (token.includes("\0")) throw new TokenError("the token seems to be UTF-16: save its file as UTF-8");
         if (!/^[!-~]+$/.test(token)) throw new TokenError("the token is empty, or has characters that no token has");
         const response = await this.#attempt(request, { ...headers, authorization: `Bearer ${token}` }, attempt);
         for (const warning of response.head.headersDistinct["overlay-warning"] ?? []) this.warn(warning);
@@ -171,7 +173,7 @@ export class Sidecar extends Transport {
 /** It is synchronous, because other reads wait for the thread pool, which the application may keep busy for long. */
 function readTokenFile(path: string): string {
   try {
-    return readFileSync(path, "latin1");
+    return readFileSync(path, "utf8");
   } catch (error) {
     throw new TokenError(`cannot read the token file: ${describe(error)}`);
   }

@@ -214,7 +214,10 @@ export class Subscription implements AsyncIterable<Message | Gap> {
   }
 
   #handle(event: CloudEvent, connection: Connection<CloudEvent>): (Message | Gap)[] {
-    if (event.overlaytopic !== undefined) return this.#remember(event) ? unpack(event, event.overlaytopic) : [];
+    if (event.overlaytopic !== undefined) {
+      this.#transport.checkIntegers(event.overlaytopic, event.data);
+      return this.#remember(event) ? unpack(event, event.overlaytopic) : [];
+    }
     if (event.type === GAP) {
       return [{ type: "gap", topic: event.subject, missed: (event.data as { missed: number }).missed }];
     }

@@ -24,6 +24,8 @@ export interface Value {
    * enumerable, so deep comparisons, spreading and `JSON.stringify` ignore it.
    */
   readonly contentType?: string;
+  /** When the value's lifetime ends, unless it has no end. It is not enumerable either. */
+  readonly expires?: Date;
 }
 
 /** The answer for one key. */
@@ -53,6 +55,7 @@ interface Entry {
   key: string;
   version: string;
   content_type?: string;
+  expires?: string;
   data?: unknown;
   data_base64?: string;
   object?: string;
@@ -86,7 +89,8 @@ export async function get(transport: Transport, key: string, options: CallOption
   if (status === 404) return { value: undefined, current };
   const version = String(headers["overlay-version"]);
   const type = headers["content-type"] ?? "";
-  return { value: newValue(decode(body, type), version, type), current };
+  const entry = { key, version, content_type: type, expires: headers["overlay-expires"]?.toString() };
+  return { value: newValue(transport, entry, decode(body, type)), current };
 }
 
 /** @internal */
@@ -105,15 +109,18 @@ export async function list(
     const remaining = options.timeout && options.timeout - (performance.now() - began);
     const answer = entry.object
       ? await get(transport, entry.key, { timeout: remaining, signal })
-      : { value: inlineValue(entry), current: true };
+      : { value: inlineValue(transport, entry), current: true };
     if (answer.value) listing.values.set(entry.key, answer.value);
     listing.current &&= answer.current;
   }
   return listing;
 }
 
-function newValue(data: unknown, version: string, contentType: string): Value {
-  return Object.defineProperty({ data, version }, "contentType", { value: contentType || UNTYPED });
+function newValue(transport: Transport, entry: Entry, data: unknown): Value {
+  transport.checkIntegers(entry.key, data);
+  const value = { data, version: entry.version };
+  Object.defineProperty(value, "contentType", { value: entry.content_type || UNTYPED });
+  return Object.defineProperty(value, "expires", { value: entry.expires ? new Date(entry.expires) : undefined });
 }
 
 function decode(content: Buffer, contentType: string): unknown {
@@ -126,9 +133,10 @@ function decode(content: Buffer, contentType: string): unknown {
 }
 
 /** The value in a list or watch, in the same form as a read of its key has it. */
-function inlineValue({ version, content_type: type = "", data, data_base64: base64 }: Entry): Value {
-  if (base64 !== undefined) return newValue(decode(Buffer.from(base64, "base64"), type), version, type);
-  return newValue(isJson(type) ? data : decode(Buffer.from(data as string), type), version, type);
+function inlineValue(transport: Transport, entry: Entry): Value {
+  const { content_type: type = "", data, data_base64: base64 } = entry;
+  if (base64 !== undefined) return newValue(transport, entry, decode(Buffer.from(base64, "base64"), type));
+  return newValue(transport, entry, isJson(type) ? data : decode(Buffer.from(data as string), type));
 }
 
 function remembersSince(state: State): Date | undefined {
@@ -241,7 +249,7 @@ export class Watch {
   async #value(entry: Entry): Promise<Value> {
     const known = this.#values.get(entry.key);
     if (known?.version === entry.version) return known;
-    if (!entry.object) return inlineValue(entry);
+    if (!entry.object) return inlineValue(this.#transport, entry);
     const answer = await get(this.#transport, entry.key, { timeout: TIMEOUT, signal: this.#stream.closed });
     // The events that are waiting may be older than this answer, and would turn the map back.
     if (answer.value?.version !== entry.version) throw new Error(`${entry.key} has changed before its download`);

@@ -143,6 +143,9 @@ func values(client *overlay.Client) {
 	keys := []string{name + "/*", name + "-other"}
 	version := must(client.Set(ctx, key, []int{20}, 0))
 	value := overlay.Value{Data: []byte("[20]"), ContentType: "application/json", Version: version}
+	until(func() bool { return must(client.Get(ctx, key)).Value != nil })
+	// The upgrade to 0.12 asks for this line where whole values are compared.
+	value.Expires = must(client.Get(ctx, key)).Value.Expires
 	until(func() bool {
 		return reflect.DeepEqual(must(client.Get(ctx, key)), overlay.Answer{Value: &value, Current: true})
 	})

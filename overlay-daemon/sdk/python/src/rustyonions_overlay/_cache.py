@@ -15,6 +15,9 @@ from ._waiting import Sleeps, Wake, block, suspend
 
 V = TypeVar("V")
 
+# It limits the harm of an invalidation that never comes.
+DEFAULT_TTL = 3600.0
+
 _ASYNC_LOADER = "the loader is asynchronous: use the cache of an AsyncClient"
 
 
@@ -36,7 +39,7 @@ class _BaseCache(Generic[V]):
         if ttl is not None:
             check_seconds(ttl)
         if max_entries < 1 or (ttl is not None and ttl <= 0):
-            raise ValueError("max_entries and ttl must be positive")
+            raise ValueError("max_entries and ttl must be positive: for entries without an end, pass ttl=None")
         self._is_closed = False
 
         def new_entries() -> Entries[V]:

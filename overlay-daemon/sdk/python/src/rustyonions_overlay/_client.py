@@ -2,16 +2,15 @@
 
 import asyncio
 import os
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, ExitStack
 from typing import TypeVar
 
 from . import _values
-from ._cache import AsyncCache, Cache
+from ._cache import DEFAULT_TTL, AsyncCache, Cache
 from ._encoding import encode, message_headers
 from ._memory import InMemorySidecar
-from ._outbox import Outbox
+from ._outbox import Outbox, flush
 from ._publisher import AsyncPublisher, Publisher, publish_request
 from ._sidecar import READ_TIMEOUT, TIMEOUT, Sidecar
 from ._stream import Follower
@@ -22,9 +21,6 @@ from ._watch import AsyncWatch, Watch
 
 V = TypeVar("V")
 C = TypeVar("C", bound="_BaseClient")
-
-# Closing a client waits for so long for the invalidations of all its caches.
-_FLUSH_TIMEOUT = 5.0
 
 
 class _BaseClient:
@@ -42,10 +38,7 @@ class _BaseClient:
         return client
 
     def _flush_invalidations(self, wake: Wake) -> Sleeps[None]:
-        deadline = time.monotonic() + _FLUSH_TIMEOUT
-        for part in self._sidecar.parts():
-            if isinstance(part, Outbox):
-                yield from part.until_empty(wake, deadline)
+        return flush([part for part in self._sidecar.parts() if isinstance(part, Outbox)], wake)
 
 
 class Client(_BaseClient):
@@ -102,9 +95,12 @@ class Client(_BaseClient):
         return watch
 
     def cache(
-        self, topic: str, load: Callable[[str], V], *, max_entries: int = 10_000, ttl: float | None = None
+        self, topic: str, load: Callable[[str], V], *, max_entries: int = 10_000, ttl: float | None = DEFAULT_TTL
     ) -> Cache[V]:
-        """Returns a cache of what `load` returns for a key. Messages on `topic` drop its keys."""
+        """Returns a cache of what `load` returns for a key. Messages on `topic` drop its keys.
+
+        An entry lasts for `ttl` seconds, or without end if that is None.
+        """
         return Cache(self._sidecar, topic, load, max_entries, ttl)
 
     def close(self) -> None:
@@ -176,9 +172,17 @@ class AsyncClient(_BaseClient):
         return watch
 
     def cache(
-        self, topic: str, load: Callable[[str], Awaitable[V]], *, max_entries: int = 10_000, ttl: float | None = None
+        self,
+        topic: str,
+        load: Callable[[str], Awaitable[V]],
+        *,
+        max_entries: int = 10_000,
+        ttl: float | None = DEFAULT_TTL,
     ) -> AsyncCache[V]:
-        """Returns a cache of what `load` returns for a key. Messages on `topic` drop its keys."""
+        """Returns a cache of what `load` returns for a key. Messages on `topic` drop its keys.
+
+        An entry lasts for `ttl` seconds, or without end if that is None.
+        """
         return AsyncCache(self._sidecar, topic, load, max_entries, ttl)
 
     async def close(self) -> None:

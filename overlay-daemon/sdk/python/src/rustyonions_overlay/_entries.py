@@ -126,7 +126,7 @@ class Entries(Follower, Generic[V]):
     def handle(self, event: Event, connection: Connection) -> None:
         # Repeats are not skipped, because a publisher may use an id again.
         if "overlaytopic" in event:
-            self.drop(_invalidated_keys(event))
+            self._handle_message(event)
         elif event["type"] == GAP:
             self.drop(None)
         else:
@@ -135,6 +135,15 @@ class Entries(Follower, Generic[V]):
             if event["type"] == POSITION and event["data"].get("reason") == "isolated":
                 self.drop(None)
         self._position = event["overlayposition"]
+
+    def _handle_message(self, event: Event) -> None:
+        keys = _invalidated_keys(event)
+        self.drop(keys)
+        if keys is None and event.get("data") != {"clear": True}:
+            self.sidecar.warn(
+                f"a message on {self._topic} has emptied the cache, because it is no array of strings: "
+                'publish keys as in ["42"], with the content type application/json'
+            )
 
     def drop(self, keys: Sequence[str] | None) -> None:
         """None stands for all keys. `_keep` relies on the flight going before the entry."""

@@ -13,7 +13,7 @@ import uuid
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
 from urllib.parse import parse_qs, unquote
 
 import httpx
@@ -105,10 +105,24 @@ class _Value:
     content_type: str
     version: str
     expires: float
+    # The same time, as the sidecar writes it. It is empty for a value without an end.
+    expires_text: str
 
     def members(self, key: str) -> Event:
-        content = base64.b64encode(self.content).decode()
-        return {"key": key, "version": self.version, "content_type": self.content_type, "data_base64": content}
+        return {
+            "key": key,
+            "version": self.version,
+            "expires": self.expires_text,
+            "content_type": self.content_type,
+            "data_base64": base64.b64encode(self.content).decode(),
+        }
+
+
+def _time_in(seconds: float) -> str:
+    try:
+        return (datetime.now(timezone.utc) + timedelta(seconds=seconds)).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    except OverflowError:
+        return ""
 
 
 class _Exchange:
@@ -122,8 +136,7 @@ class _Exchange:
         self._versions = 0
         self._id = uuid.uuid4().hex
         self._messages = 0
-        began = datetime.now(timezone.utc).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
-        self._state = {"current": True, "complete": True, "remembers_since": began}
+        self._state = {"current": True, "complete": True, "remembers_since": _time_in(0)}
 
     def answer(self, request: Request) -> httpx.Response:
         path, query = _parse(request)
@@ -213,12 +226,14 @@ class _Exchange:
         if value is None:
             return httpx.Response(404, headers={"Overlay-Current": "true"})
         headers = {"Overlay-Current": "true", "Overlay-Version": value.version, "Content-Type": value.content_type}
+        headers["Overlay-Expires"] = value.expires_text
         return httpx.Response(200, headers=headers, content=value.content)
 
     def _set(self, key: str, request: Request, query: Query) -> httpx.Response:
         self._versions += 1
         ttl = int(query["ttl"][0].removesuffix("ms")) / 1000 if "ttl" in query else math.inf
-        value = _Value(request.body, request.headers["Content-Type"], f"{self._versions:032x}", time.monotonic() + ttl)
+        version = f"{self._versions:032x}"
+        value = _Value(request.body, request.headers["Content-Type"], version, time.monotonic() + ttl, _time_in(ttl))
         self._values[key] = value
         self._next_expiry = min(self._next_expiry, value.expires)
         self._deliver(key, {"type": "set"} | value.members(key), to_watches=True)

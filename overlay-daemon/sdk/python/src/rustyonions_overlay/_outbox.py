@@ -1,6 +1,8 @@
 """The invalidations of a cache that the mesh has not accepted yet."""
 
+import atexit
 import math
+import sys
 import threading
 import time
 from collections import deque
@@ -9,17 +11,18 @@ from dataclasses import dataclass, field
 from json.encoder import encode_basestring
 
 from ._encoding import JSON, segment
-from ._process import LibraryThread
+from ._process import LibraryThread, PerProcess
 from ._publisher import publish_request
 from ._sidecar import REFUSAL_PAUSE, OverlayError, Request, Sidecar
-from ._waiting import Sleeps, Wake
+from ._waiting import Sleeps, Wake, block
 
 _MAX_KEYS = 100_000
 _MAX_BYTES = 16 << 20
 # Only a message with a single key may be larger.
 _MESSAGE_BYTES = 256 << 10
-# Any message that is no array of strings empties a cache.
 _CLEAR = b'{"clear":true}'
+# Closing a client, or the end of the program, waits for so long for the invalidations of all caches.
+_FLUSH_TIMEOUT = 5.0
 
 
 @dataclass(eq=False, slots=True)
@@ -51,7 +54,7 @@ class Outbox:
     """Packs the keys of one cache into messages, and sends one at a time until it is accepted or refused for good.
 
     Beyond its bounds, one message that empties the other caches takes the place of the keys. Its thread runs only while
-    there is something to send, and doesn't keep the process from ending. It belongs to one process.
+    there is something to send, and delays the end of the process by at most 5 s. It belongs to one process.
     """
 
     def __init__(self, sidecar: Sidecar, topic: str) -> None:
@@ -168,6 +171,7 @@ class Outbox:
         if self._is_running:
             return True
         self._is_running = True
+        _sending.get().add(self)
         try:
             LibraryThread(target=self._run, args=[math.inf], name="overlay-invalidations", daemon=True).start()
         except RuntimeError:
@@ -196,6 +200,8 @@ class Outbox:
                     if self._queued_keys.get(key) is self._in_flight:
                         del self._queued_keys[key]
             self._is_running = bool(self._in_flight) and time.monotonic() < deadline and not self._sidecar.is_closed
+            if not self._is_running:
+                _sending.get().discard(self)
             return self._in_flight if self._is_running else None
 
     def _request(self, message: _Message, deadline: float) -> Request:
@@ -256,3 +262,31 @@ class Outbox:
             # Each caller gets an exception of its own, since raising one changes it.
             call.error = call.error or OverlayError(error.detail, error.status, error.maybe_accepted)
             call.wake()
+
+
+def flush(outboxes: Sequence[Outbox], wake: Wake) -> Sleeps[None]:
+    """Waits a while for the keys that are left."""
+    deadline = time.monotonic() + _FLUSH_TIMEOUT
+    for outbox in outboxes:
+        yield from outbox.until_empty(wake, deadline)
+
+
+def _flush_at_exit() -> None:
+    outboxes = list(_sending.get().copy())
+    block(lambda wake: flush(outboxes, wake))
+    for outbox in outboxes:
+        outbox.close()
+
+
+def _first_send() -> set[Outbox]:
+    # A forked child of `multiprocessing` ends without `atexit`, but runs that module's finalizers.
+    util = sys.modules.get("multiprocessing.util")
+    if util and sys.modules["multiprocessing"].parent_process():
+        util.Finalize(None, _flush_at_exit, exitpriority=0)
+    return set()
+
+
+# The outboxes that have keys to send.
+_sending = PerProcess(_first_send)
+# Handlers run in reverse order, so this one follows those of the application, which may invalidate.
+atexit.register(_flush_at_exit)

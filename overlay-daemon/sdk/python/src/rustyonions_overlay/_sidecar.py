@@ -116,9 +116,13 @@ class Sidecar:
 
     def read_token(self) -> str:
         try:
-            token = (self._token or Path(self._token_file).read_text("latin-1")).strip()
+            token = self._token or Path(self._token_file).read_bytes().decode(errors="replace")
         except OSError as error:
             raise _TokenError(f"cannot read the token file: {error}") from None
+        # Some editors begin a file with a byte order mark.
+        token = token.removeprefix("\ufeff").strip()
+        if "\0" in token:
+            raise _TokenError("the token seems to be UTF-16: save its file as UTF-8")
         # httpx would quote an invalid header in its error.
         if not re.fullmatch(r"[!-~]+", token):
             raise _TokenError("the token is empty, or has characters that no token has")

@@ -1,6 +1,7 @@
 """Values, the requests for them, and the answers that have them."""
 
 import base64
+import functools
 import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, fields
@@ -17,23 +18,26 @@ from ._sidecar import OverlayError, Request
 _UNTYPED = "application/octet-stream"
 
 
-class _ContentTypeSlot:
-    """Keeps the content type out of a value's fields. Programs rely on those, as with `asdict` and `astuple`."""
+class _Metadata:
+    """Keeps the content type and the end out of a value's fields. Programs rely on those, as with `asdict`."""
 
-    __slots__ = ("_content_type",)
+    __slots__ = ("_content_type", "_expires")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True, init=False)
-class Value(_ContentTypeSlot):
+class Value(_Metadata):
     """The content of a key. `data` is parsed JSON, `str` for `text/*`, or else `bytes`. Later versions sort higher."""
 
     data: Any
     version: str
 
-    def __init__(self, *, data: Any, version: str, content_type: str | None = None) -> None:
+    def __init__(
+        self, *, data: Any, version: str, content_type: str | None = None, expires: datetime | None = None
+    ) -> None:
         object.__setattr__(self, "data", data)
         object.__setattr__(self, "version", version)
         object.__setattr__(self, "_content_type", content_type)
+        object.__setattr__(self, "_expires", expires)
 
     @property
     def content_type(self) -> str | None:
@@ -43,10 +47,15 @@ class Value(_ContentTypeSlot):
         """
         return getattr(self, "_content_type", None)
 
+    @property
+    def expires(self) -> datetime | None:
+        """When the value's lifetime ends, or None if it has no end. Comparisons ignore it."""
+        return getattr(self, "_expires", None)
+
 
 def _state_names(value: Value) -> list[str]:
-    """What `copy` and `pickle` keep. The content type comes last, where version 0.10 ignores it and leaves it out."""
-    return [*(field.name for field in fields(value)), "_content_type"]
+    """What `copy` and `pickle` keep. A new member comes last, where older versions ignore it and leave it out."""
+    return [*(field.name for field in fields(value)), "_content_type", "_expires"]
 
 
 def _get_state(value: Value) -> list[Any]:
@@ -113,7 +122,8 @@ def read_answer(response: httpx.Response) -> Answer:
         return Answer(value=None, current=current)
     content_type = response.headers.get("Content-Type") or _UNTYPED
     data = _decode(response.content, content_type)
-    value = Value(data=data, version=response.headers["Overlay-Version"], content_type=content_type)
+    expires = _parse_time(response.headers.get("Overlay-Expires"))
+    value = Value(data=data, version=response.headers["Overlay-Version"], content_type=content_type, expires=expires)
     return Answer(value=value, current=current)
 
 
@@ -151,11 +161,18 @@ def inline_value(entry: Event) -> Value:
         data = _decode(base64.b64decode(entry["data_base64"]), content_type)
     else:
         data = entry["data"] if _is_json(content_type) else _decode(entry["data"].encode(), content_type)
-    return Value(data=data, version=entry["version"], content_type=content_type)
+    expires = _parse_time(entry.get("expires"))
+    return Value(data=data, version=entry["version"], content_type=content_type, expires=expires)
 
 
 def remembers_since_of(members: Event) -> datetime | None:
-    if not (text := members.get("remembers_since")):
+    return _parse_time(members.get("remembers_since"))
+
+
+# The values of one write share their end.
+@functools.lru_cache(maxsize=64)
+def _parse_time(text: str | None) -> datetime | None:
+    if not text:
         return None
     # Python 3.10 parses neither the Z nor a fraction of any length.
     fraction = timedelta(seconds=float("0" + text[19:-1]))

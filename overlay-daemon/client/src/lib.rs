@@ -47,6 +47,8 @@ mod error;
 mod token;
 mod elapsed;
 mod doubt;
+#[doc(hidden)]
+pub mod content;
 
 mod connection;
 

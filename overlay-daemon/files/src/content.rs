@@ -5,6 +5,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use bytes::Bytes;
+use overlay_client::content::{InvalidJson, JsonCheck, flag_warning, is_json, stored_type};
 use overlay_client::{ObjectName, Value, Version};
 
 /// The content type of a folder. Its content is a tar archive that has only files and folders.
@@ -57,17 +58,47 @@ impl Form {
     }
 }
 
-/// The content type of a file, by its extension.
-pub(crate) fn file_type(name: &Path, mode: Mode) -> String {
-    let media_type = match mime_guess::from_path(name).first_raw() {
-        Some("text/x-yaml") => "application/yaml", // RFC 9512
-        Some(known) => known,
-        None => "application/octet-stream",
+/// The content type of a file. `content` is None if it is large.
+pub(crate) fn file_type(name: &Path, mode: Mode, content: Option<&[u8]>) -> String {
+    let media_type = match stored_type(named_type(name), content.unwrap_or_default()) {
+        "" => guessed_type(name),
+        stored => stored,
     };
     match mode {
         Mode::Plain => media_type.to_owned(),
         Mode::Executable => format!("{media_type}{EXECUTABLE}"),
     }
+}
+
+fn guessed_type(name: &Path) -> &'static str {
+    match mime_guess::from_path(name).first_raw() {
+        Some("text/x-yaml") => "application/yaml", // RFC 9512
+        Some(known) => known,
+        None => "application/octet-stream",
+    }
+}
+
+/// The type that the writer has chosen by a file's name, or an empty one. Most extensions don't count, since the names
+/// of flags have them too: `export.pdf`, `features.ai`.
+pub(crate) fn named_type(name: &Path) -> &'static str {
+    let guessed = guessed_type(name);
+    let is_text = name.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("txt"));
+    if is_text || is_json(guessed) { guessed } else { "" }
+}
+
+/// Why readers would not get a file, or an entry of a ConfigMap, as its writer meant it: it is a flag such as `False`, or
+/// broken JSON. This concerns only a file that becomes a value of its own. The text leaves out its name and content.
+#[must_use]
+pub fn file_warning(name: &Path, content: &[u8]) -> Option<String> {
+    let named = named_type(name);
+    if is_json(named) {
+        return JsonCheck::whole(content).err().map(json_warning);
+    }
+    flag_warning(named, content).map(|warning| format!("{warning}. If it is text, end its name with .txt"))
+}
+
+pub(crate) fn json_warning(fault: InvalidJson) -> String {
+    format!("it is {fault}, so the libraries can't parse it")
 }
 
 /// The BLAKE3 hash of a value's content, whether that is an object or not.

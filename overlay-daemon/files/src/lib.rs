@@ -29,7 +29,7 @@ pub mod rollout;
 #[cfg(test)]
 mod simulator;
 
-pub use content::{FOLDER_TYPE, content_name, folder_files, short_name};
+pub use content::{FOLDER_TYPE, content_name, file_warning, folder_files, short_name};
 pub use log::{Log, Notice};
 pub use report::{follower_name, narrow_report_right, report_keys, report_right};
 pub use timing::DEFAULT_REPORT_TTL;

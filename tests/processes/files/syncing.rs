@@ -47,6 +47,44 @@ fn a_prefix_gets_exactly_the_files_of_a_folder() -> Result<()> {
 }
 
 #[test]
+fn flags_become_json_and_files_that_readers_would_misread_are_named() -> Result<()> {
+    let site = Site::start("replicas: 1")?;
+    let cut_off = format!("[{}", "1,".repeat(50_000));
+    // Each file has its name, content and content type, and a part of its warning.
+    let files = [
+        ("checkout", "false\n", "application/json", None),
+        ("export.pdf", "false", "application/json", None),
+        ("script", "true", "application/json; executable=true", None),
+        ("word.txt", "false", "text/plain", None),
+        ("version", "1.10", "application/octet-stream", None),
+        ("python", "False", "application/octet-stream", Some("take it for true")),
+        ("whole.json", "{}", "application/json", None),
+        ("commented.json", "{\n// on\n}", "application/json", Some("not valid JSON at line 2")),
+        ("large.json", &cut_off, "application/json", Some("ends too early")),
+    ];
+    for (name, content, ..) in files {
+        site.write(&format!("flags/{name}"), content)?;
+    }
+    fs::set_permissions(site.path("flags/script"), fs::Permissions::from_mode(0o755))?;
+    let messages = String::from_utf8(site.value("sync flags flags/* --quiet")?.output()?.stderr)?;
+    for (name, content, content_type, cause) in files {
+        let listed: Value = serde_json::from_str(&site.run(&format!("list flags/{name} -o json"))?)?;
+        ensure!(listed["content_type"] == content_type, "{listed}");
+        ensure!(site.run(&format!("get flags/{name}"))? == content, "{name}");
+        let warning = messages.lines().find(|line| line.starts_with(&format!("warning: {name}: ")));
+        let is_expected = cause.map_or(warning.is_none(), |cause| warning.is_some_and(|line| line.contains(cause)));
+        ensure!(is_expected, "{name}: {messages}");
+    }
+
+    let source = site.spawn("sync", "sync flags flags/* --watch")?;
+    wait_for_log(&source, "has 9 keys")?;
+    site.write("flags/whole.json", "{")?;
+    wait_for_log(&source, "warning: whole.json: ")?;
+    ensure!(source.log().matches("warning: python: ").count() == 1, "{}", source.log());
+    Ok(())
+}
+
+#[test]
 fn a_key_gets_an_upload_only_for_changed_content() -> Result<()> {
     let site = Site::start("replicas: 1")?;
     site.create_token(["--write", "edge/*"])?;

@@ -45,6 +45,16 @@ fn an_edit_of_a_config_map_changes_the_files() -> Result<()> {
 }
 
 #[test]
+fn a_flag_of_a_config_map_is_json() -> Result<()> {
+    let mesh = Mesh::start(&manifests("{a.txt: one}", "{dark: 'false'}"))?;
+    let socket = &mesh.ready()?[0].socket;
+    let mut list = Command::new(programs::built("overlay-daemon")?);
+    let listed = output(list.args(["value", "list", "flags/dark", "-o", "json", "--socket"]).arg(socket))?;
+    ensure!(listed.contains(r#""content_type":"application/json","data":false"#), "{listed}");
+    Ok(())
+}
+
+#[test]
 fn a_command_starts_with_its_files_and_mistakes_are_named() -> Result<()> {
     let folder = runtime_folder()?;
     let run = |manifests: &str, arguments: &[&str]| -> Result<_> {

@@ -16,6 +16,7 @@ use ureq::http::{Request, Response};
 use super::{agent, validate};
 
 mod commands;
+mod json;
 mod refusals;
 mod replace;
 mod text;

@@ -4,6 +4,7 @@ use overlay_protocol::identity::Topic;
 use overlay_protocol::values::{Drafts, Entry, Kind, MAX_CONTENT_BYTES};
 
 use super::error::ValueError;
+use crate::content::stored_type;
 use crate::objects::ObjectInfo;
 
 /// Values for [`Values::set_all`] or [`Values::replace`]. The set takes little more memory than their keys and contents.
@@ -22,7 +23,8 @@ impl ValueSet {
         Self(Drafts::with_capacity(bytes))
     }
 
-    /// Adds a value of at most 64 KiB. [`Values::add`] also takes larger ones. The content type may be empty.
+    /// Adds a value of at most 64 KiB. [`Values::add`] also takes larger ones. The content type may be empty, as
+    /// for [`SetOptions::with_content_type`](crate::SetOptions::with_content_type).
     ///
     /// # Errors
     /// The content is larger, or the content type is not valid.
@@ -53,6 +55,7 @@ impl ValueSet {
         content_type: &str,
         content: &[u8],
     ) -> Result<(), ValueError> {
+        let content_type = stored_type(content_type, content);
         let Some(draft) = Entry::new(kind, key.as_str(), content_type, content, None) else {
             let message = if content.len() > MAX_CONTENT_BYTES {
                 format!("the value of {:?} has more than 64 KiB: set it in a request of its own", key.as_str())

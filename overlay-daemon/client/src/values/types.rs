@@ -131,7 +131,8 @@ pub struct SetOptions {
 }
 
 impl SetOptions {
-    /// Sets the value's media type, which has at most 255 printable ASCII characters.
+    /// Sets the value's media type, which has at most 255 printable ASCII characters. Without one, the content `true` or
+    /// `false` gets `application/json`, so that readers in other languages get a boolean.
     #[must_use]
     pub fn with_content_type(self, content_type: impl Into<String>) -> Self {
         Self { content_type: content_type.into(), ..self }

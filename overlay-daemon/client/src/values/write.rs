@@ -14,12 +14,14 @@ use super::error::{MALFORMED, ValueError};
 use super::handle::Values;
 use super::set::ValueSet;
 use super::types::{SetOptions, Value};
+use crate::content::CheckedReader;
 
 impl Values {
     /// Sets a key, and waits until two daemons have its value. Content above 64 KiB becomes an object.
     ///
     /// # Errors
-    /// The token doesn't allow writing the key, the mesh has no room, or the write was not confirmed in time.
+    /// The token doesn't allow writing the key, the mesh has no room, or the write was not confirmed in time. Or the
+    /// content type says JSON, and the content is not.
     pub async fn set(&self, key: &Topic, content: &[u8], options: SetOptions) -> Result<Value, ValueError> {
         self.set_from(key, content, options.with_size(content.len() as u64)).await
     }
@@ -34,16 +36,30 @@ impl Values {
         source: impl AsyncRead,
         options: SetOptions,
     ) -> Result<Value, ValueError> {
-        let mut source = pin!(source);
+        let source = pin!(source);
+        let mut content = CheckedReader::new(source, &options.content_type);
+        let written = self.write_content(key, &mut content, &options).await;
+        match content.fault() {
+            Some(fault) => Err(ValueError::Invalid(format!("the content type says JSON, but the content is {fault}"))),
+            None => written,
+        }
+    }
+
+    async fn write_content(
+        &self,
+        key: &Topic,
+        mut source: impl AsyncRead + Unpin,
+        options: &SetOptions,
+    ) -> Result<Value, ValueError> {
         // Reading one byte more than the limit of a small value shows whether this is a large one.
         let mut head = Vec::new();
         let read = (&mut source).take(MAX_CONTENT_BYTES as u64 + 1).read_to_end(&mut head).await;
         read.map_err(|error| ValueError::Invalid(format!("cannot read the content: {error}")))?;
         if head.len() <= MAX_CONTENT_BYTES {
-            return self.write_one(Kind::Bytes, key, &head, &options).await;
+            return self.write_one(Kind::Bytes, key, &head, options).await;
         }
-        let object = self.upload(head.chain(source), &options).await?;
-        self.write_one(Kind::Object, key, &Entry::object_content(object.name, object.size), &options).await
+        let object = self.upload(head.chain(source), options).await?;
+        self.write_one(Kind::Object, key, &Entry::object_content(object.name, object.size), options).await
     }
 
     /// Sets a key to an object that the mesh has, without an upload. The content type is the object's, unless the options

@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use overlay_client::ObjectName;
+use overlay_client::content::{JsonCheck, is_json};
 use tar::{Builder, EntryType, Header};
 use tokio::sync::mpsc;
 
 use super::error::SyncError;
 use super::snapshot::{Item, Shape, Snapshot, SourceFile};
-use crate::content::{FOLDER_TYPE, Mode, file_type};
+use crate::content::{FOLDER_TYPE, Mode, file_type, file_warning, json_warning, named_type};
 
 /// Content above this size is an object.
 const MAX_INLINE_BYTES: u64 = 64 << 10;
@@ -57,11 +58,26 @@ impl Snapshot {
 }
 
 impl Body {
-    pub(super) fn content_type(&self) -> String {
+    pub(super) fn content_type(&self, digest: &Digest) -> String {
         match self {
-            Self::File(file) => file_type(&file.name, file.mode),
+            Self::File(file) => file_type(&file.name, file.mode, digest.inline.as_deref()),
             Self::Archive(_) => FOLDER_TYPE.to_owned(),
         }
+    }
+
+    /// Why readers would not get a file as it was meant. It reads large JSON, and blocks.
+    pub(super) fn warning(&self, digest: &Digest) -> Result<Option<String>, SyncError> {
+        let Self::File(file) = self else { return Ok(None) };
+        let warning = match &digest.inline {
+            Some(content) => file_warning(&file.name, content),
+            None if is_json(named_type(&file.name)) => {
+                let mut check = JsonCheck::default();
+                self.write_to(&mut check)?;
+                check.finish().err().map(json_warning)
+            }
+            None => None,
+        };
+        Ok(warning.map(|warning| format!("{}: {warning}", file.name.display())))
     }
 
     /// Reads the content. It blocks.

@@ -26,6 +26,8 @@ const MAX_QUICK_UPLOAD_BYTES: u64 = 2 << 20;
 const PARALLEL_UPLOADS: usize = 8;
 /// Pieces that wait between the thread that reads files and their upload.
 const QUEUED_PIECES: usize = 4;
+/// So many files get a warning of their own. The others are counted.
+const MAX_WARNINGS: usize = 10;
 
 /// Writes an input to a key, or to the keys of a prefix.
 #[derive(Clone, Debug)]
@@ -51,6 +53,8 @@ pub struct Synced {
     pub files: usize,
     /// The bytes of the large values that were uploaded.
     pub uploaded_bytes: u64,
+    /// The files that readers would not get as they were meant, each with the cause. They were written all the same.
+    pub warnings: Vec<String>,
 }
 
 impl fmt::Display for Synced {
@@ -72,6 +76,13 @@ struct Draft {
     key: Topic,
     body: Body,
     digest: Digest,
+    warning: Option<String>,
+}
+
+impl Draft {
+    fn content_type(&self) -> String {
+        self.body.content_type(&self.digest)
+    }
 }
 
 /// Counts the bytes of the large values of one sync.
@@ -103,7 +114,7 @@ impl Source {
         let mut large = Vec::new();
         for draft in drafts {
             match &draft.digest.inline {
-                Some(content) => set.insert(&draft.key, &draft.body.content_type(), content)?,
+                Some(content) => set.insert(&draft.key, &draft.content_type(), content)?,
                 None => large.push(draft),
             }
         }
@@ -111,7 +122,7 @@ impl Source {
         let meter = Meter { total, done: AtomicU64::new(0), uploaded: AtomicU64::new(0) };
         let mut stored = stream::iter(large).map(|draft| self.store(draft, &meter)).buffer_unordered(PARALLEL_UPLOADS);
         while let Some((draft, object)) = stored.try_next().await? {
-            set.insert_object(&draft.key, &draft.body.content_type(), &object)?;
+            set.insert_object(&draft.key, &draft.content_type(), &object)?;
         }
         Ok((set, meter.uploaded.load(Ordering::Relaxed)))
     }
@@ -142,7 +153,7 @@ impl Source {
         let (sender, mut receiver) = mpsc::channel(QUEUED_PIECES);
         let pieces = stream::poll_fn(move |context| receiver.poll_recv(context));
         let pieces = pieces.inspect_ok(|piece: &bytes::Bytes| meter.advance(piece.len() as u64, &self.log));
-        let options = SetOptions::default().with_content_type(draft.body.content_type()).with_size(draft.digest.size);
+        let options = SetOptions::default().with_content_type(draft.content_type()).with_size(draft.digest.size);
         let body = draft.body.clone();
         let reading = blocking(move || body.send(&sender));
         let (read, uploaded) = tokio::join!(reading, self.values.upload(StreamReader::new(pieces), &options));
@@ -180,6 +191,7 @@ impl Destination for Source {
         let keys = self.keys.clone();
         let drafts = blocking(move || read_drafts(&keys, &snapshot)).await?;
         let content = if key.is_some() { drafts.first().map(|draft| draft.digest.name) } else { None };
+        let warnings = warnings(&drafts);
 
         let (set, uploaded_bytes) = self.collect(drafts).await?;
         let mut options = SetOptions::default();
@@ -191,7 +203,7 @@ impl Destination for Source {
             Some(key) => self.values.finish_set(&key, taken.version, &set, options).await?,
             None => self.values.replace(&self.keys, taken.version, &set, options).await?,
         }
-        Ok(Synced { keys: self.keys.clone(), content, files, uploaded_bytes })
+        Ok(Synced { keys: self.keys.clone(), content, files, uploaded_bytes, warnings })
     }
 }
 
@@ -201,7 +213,17 @@ fn lifetime_from_version(ttl: Duration, elapsed: Duration) -> Duration {
     if elapsed > ttl / 10 { ttl + elapsed } else { ttl }
 }
 
-/// Reads every file once. It blocks.
+fn warnings(drafts: &[Draft]) -> Vec<String> {
+    let mut all = drafts.iter().filter_map(|draft| draft.warning.as_ref());
+    let mut warnings: Vec<String> = all.by_ref().take(MAX_WARNINGS).cloned().collect();
+    let unnamed = all.count();
+    if unnamed > 0 {
+        warnings.push(format!("further files with such a fault: {unnamed}"));
+    }
+    warnings
+}
+
+/// Reads every file. It blocks.
 fn read_drafts(keys: &TopicFilter, snapshot: &Snapshot) -> Result<Vec<Draft>, SyncError> {
     let mut drafts = Vec::new();
     let mut inline_bytes = 0;
@@ -211,7 +233,8 @@ fn read_drafts(keys: &TopicFilter, snapshot: &Snapshot) -> Result<Vec<Draft>, Sy
         if inline_bytes > MAX_INLINE_BYTES {
             return Err(SyncError::Invalid("the small files have more than 256 MiB: sync them to one key".to_owned()));
         }
-        drafts.push(Draft { key, body, digest });
+        let warning = body.warning(&digest)?;
+        drafts.push(Draft { key, body, digest, warning });
     }
     snapshot.verify()?;
     Ok(drafts)

@@ -109,6 +109,7 @@ impl Source {
         let mut schedule = Schedule { ttl: self.ttl, ..Schedule::default() };
         let mut backoff = backoff(LONGEST_PAUSE);
         let mut warning = LastWarning::default();
+        let mut file_warnings = Vec::new();
         let mut has_synced = false;
         loop {
             self.wait_until_due(input, &mut changes, &mut schedule).await?;
@@ -123,7 +124,11 @@ impl Source {
                     has_synced = true;
                     backoff.reset();
                     warning.clear();
+                    for new in synced.warnings.iter().filter(|text| !file_warnings.contains(*text)) {
+                        self.log.warn(new.clone());
+                    }
                     self.log.info(synced.to_string());
+                    file_warnings = synced.warnings;
                 }
                 Err(SyncError::Value(error)) if !has_synced && is_permanent_rejection(&error) => {
                     return Err(error.into());

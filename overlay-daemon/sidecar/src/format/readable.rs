@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use encoding_rs::UTF_8;
 use overlay_client::Value;
+use overlay_client::content::{flag_warning, is_json};
 use serde_json::value::RawValue;
 
 use super::content_type::Form;
@@ -39,19 +40,16 @@ pub(crate) fn without_bom(json: &[u8]) -> &[u8] {
     json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json)
 }
 
-/// The warning for content whose type says JSON, if it is not. Every publish calls this, so it reads the content only
+/// The warning for a message whose type says JSON, if it is not. Every publish calls this, so it reads the content only
 /// once, and builds nothing from it.
 #[must_use]
 pub fn json_warning(content_type: &str, content: &[u8]) -> Option<&'static str> {
-    let media_type = content_type.split(';').next()?;
-    let (_, syntax) = media_type.trim_end().rsplit_once(['/', '+'])?;
-    let is_invalid =
-        syntax.eq_ignore_ascii_case("json") && serde_json::from_slice::<&RawValue>(without_bom(content)).is_err();
+    let is_invalid = is_json(content_type) && serde_json::from_slice::<&RawValue>(without_bom(content)).is_err();
     is_invalid.then_some("the content is not valid JSON, although its content type says so: readers cannot parse it")
 }
 
-/// The same for a value. The content of a large one only streams through, and is not checked.
+/// The warning for a value that readers probably don't get as its writer meant it.
 #[must_use]
 pub fn value_warning(value: &Value) -> Option<&'static str> {
-    json_warning(value.content_type()?, &value.bytes()?)
+    flag_warning(value.content_type().unwrap_or_default(), &value.bytes()?)
 }

@@ -17,11 +17,12 @@ const SET_HELP: &str = "\
 Ends once two daemons have the value. Content above 64 KiB becomes an object, whose name is printed. With that name, \
 --object sets a key without an upload, for as long as the mesh has the object.
 
-Without --json or --content-type, the libraries read the content as bytes, and the bytes 'false' count as true in \
-Python and JavaScript.
+Without --json or --content-type, 'true' and 'false' are stored as JSON, and the libraries read any other content as \
+bytes.
 
 Examples:
-  overlay-daemon value set flags/checkout false --json
+  overlay-daemon value set flags/checkout false
+  overlay-daemon value set flags/limit 7 --json
   overlay-daemon value set banner 'Sale today' --content-type text/plain
   render-config | overlay-daemon value set config -
   overlay-daemon value set models/prod --file model.bin

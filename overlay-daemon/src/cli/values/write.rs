@@ -47,9 +47,8 @@ pub(super) async fn set(values: &Values, args: SetArgs) -> Result<(), CliError> 
         (None, _) => set_from_file(values, &args, options).await?,
     };
     if let Some(warning) = value_warning(&value) {
-        stderr::print_line(format_args!("warning: {warning}"));
-    }
-    if content_type.is_none() && value.bytes().is_some_and(|content| json::is_likely(&content)) {
+        stderr::print_line(format_args!("warning: {}: {warning}", args.key));
+    } else if value.content_type().is_none() && value.bytes().is_some_and(|content| json::is_likely(&content)) {
         stderr::print_line(format_args!("note: {UNTYPED_JSON}"));
     }
     value.object().map_or(Ok(()), |name| stdout::print(format!("{name}\n").as_bytes()))
@@ -95,7 +94,7 @@ async fn read_json(source: impl AsyncRead + Unpin) -> io::Result<Vec<u8>> {
     source.take(MAX_JSON_BYTES as u64 + 1).read_to_end(&mut content).await?;
     if content.len() > MAX_JSON_BYTES {
         let limit = MAX_JSON_BYTES >> 20;
-        let advice = format!("--json checks at most {limit} MiB. For more, pass --content-type application/json");
+        let advice = format!("--json takes at most {limit} MiB. For more, pass --content-type application/json");
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, advice));
     }
     Ok(content)

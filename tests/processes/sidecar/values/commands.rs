@@ -51,7 +51,7 @@ fn content_comes_from_standard_input_and_goes_to_a_file() -> Result<()> {
 }
 
 #[test]
-fn a_value_is_json_only_on_request_and_only_if_it_is_valid() -> Result<()> {
+fn a_value_is_json_only_if_it_is_valid_and_a_flag_or_declared() -> Result<()> {
     const JSON: &str = "application/json";
     const UNTYPED: &str = "application/octet-stream";
     let app = Application::start("")?;
@@ -63,7 +63,10 @@ fn a_value_is_json_only_on_request_and_only_if_it_is_valid() -> Result<()> {
         ("--json", "{\"on\": ", 1, Some("not valid JSON"), (JSON, "false")),
         ("--json", &large[..99_000], 1, Some("not valid JSON"), (JSON, "false")),
         ("--json", &large, 0, None, (JSON, &*large)),
-        ("false", "", 0, Some("set it with --json"), (UNTYPED, "false")),
+        ("false", "", 0, None, (JSON, "false")),
+        ("-", "true\r\n", 0, None, (JSON, "true\r\n")),
+        ("False", "", 0, Some("take it for true"), (UNTYPED, "False")),
+        ("false --content-type application/octet-stream", "", 0, None, (UNTYPED, "false")),
         ("-", "{}\n", 0, Some("set it with --json"), (UNTYPED, "{}\n")),
         ("7", "", 0, None, (UNTYPED, "7")),
         ("true --content-type text/plain", "", 0, None, ("text/plain", "true")),

@@ -125,7 +125,7 @@ fn a_message_that_is_posted_to_messages_gets_a_hint() -> Result<()> {
 }
 
 #[test]
-fn invalid_json_is_accepted_with_a_warning() -> Result<()> {
+fn a_message_with_invalid_json_is_accepted_with_a_warning() -> Result<()> {
     const WARNING: &str = "not valid JSON";
     let app = Application::start("")?;
     for (content_type, body, warns) in [
@@ -139,13 +139,9 @@ fn invalid_json_is_accepted_with_a_warning() -> Result<()> {
         let mut published = app.send("POST", "/topics/news", body.as_bytes(), &headers)?;
         let answer = published.body_mut().read_to_string()?;
         ensure!(published.status() == 200 && answer.contains(WARNING) == warns, "{content_type}: {answer}");
-        let set = app.send("PUT", "/values/flags/a", body.as_bytes(), &headers)?;
-        ensure!(set.status() == 200 && header(&set, "overlay-warning").contains(WARNING) == warns, "{set:?}");
-        for command in ["pub news", "value set flags/a"] {
-            let output = app.command(&format!("{command} {body} --content-type {content_type}"))?;
-            let has_warned = String::from_utf8_lossy(&output.stderr).contains(WARNING);
-            ensure!(output.status.success() && has_warned == warns, "{command}: {output:?}");
-        }
+        let output = app.command(&format!("pub news {body} --content-type {content_type}"))?;
+        let has_warned = String::from_utf8_lossy(&output.stderr).contains(WARNING);
+        ensure!(output.status.success() && has_warned == warns, "{output:?}");
     }
     let compressed = [("content-type", "application/json"), ("content-encoding", "gzip")];
     let answer: Value = app.send("POST", "/topics/news", b"\x1f\x8b", &compressed)?.body_mut().read_json()?;

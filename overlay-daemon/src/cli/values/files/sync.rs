@@ -55,6 +55,9 @@ fn check_excludes(args: &SyncArgs) -> Result<(), CliError> {
 async fn once(args: &SyncArgs) -> Result<(), CliError> {
     let (values, token_file) = args.mesh.connect().await?;
     let synced = source(args, values).sync(&mut input(args)).await.map_err(|error| explain(error, &token_file))?;
+    for warning in &synced.warnings {
+        stderr::print_line(format_args!("warning: {warning}"));
+    }
     if !args.quiet {
         stderr::print_line(&synced);
     }

@@ -49,7 +49,7 @@ ADVICE = {
         'client.cache("t", String).invalidate("7", "8")': "several keys as an array",
         'client.cache("t", String).invalidate(new Set(["7"]))': "several as an array",
         'client.cache("t")': "cache(topic, load)",
-        'client.cache("t", String, 1000)': "{ maxEntries, ttl }",
+        'client.cache("t", String, 1000)': "{ maxEntries, ttl,",
         'client.cache("t", String, { ttl: "1h" })': "ttl must have the type number",
         'client.subscribe("a", "b")': "several topics as an array",
         'client.subscribe(new Set(["a"]))': "several as an array",

@@ -140,6 +140,7 @@ def test_absent_unknown_and_stale_differ(world, language):
     assert app.failure("get", key="").status == 404
     app.call("open_watch", keys=["revoked/*"])
     assert app.call("watched_key", key="revoked/1") == {"value": None, "current": False}
+    until(lambda: app.call("reason", what="watch") == "unknown")
 
     mesh.signal_daemons(signal.SIGSTOP)
     until(lambda: app.call("get", key="absent", timeout=DEADLINE) == {"value": None, "current": False})

@@ -68,3 +68,23 @@ def test_a_cancelled_wait_ends_nothing_else(app, sidecar, what, name):
     assert cancelled.exception(DEADLINE)
     sidecar.start()
     other.result(DEADLINE)
+
+
+def test_caches_and_watches_say_why_they_are_not_current(world, language, name):
+    def until_reasons(reason):
+        until(lambda: [app.call("reason", what=what) for what in ["cache", "watch"]] == [reason] * 2)
+
+    mesh = world.mesh(replicas=3, readiness={"minPeers": 1})
+    sidecar = world.sidecar(mesh)
+    app = world.app(language, sidecar)
+    app.call("open_cache", topic=name)
+    app.call("open_watch", keys=[name])
+    until_reasons(None)
+    mesh.signal_peers(0, signal.SIGSTOP)
+    until_reasons("isolated")
+    mesh.signal_peers(0, signal.SIGCONT)
+    until_reasons(None)
+    sidecar.process.end()
+    until_reasons("disconnected")
+    app.call("open_cache", topic=name, require_relay=True)
+    assert app.call("reason", what="cache") == "disconnected"

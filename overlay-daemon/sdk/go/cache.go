@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"sync/atomic"
 	"time"
 	"unicode/utf8"
 )
@@ -16,8 +17,9 @@ import (
 type CacheOption func(*cacheOptions)
 
 type cacheOptions struct {
-	maxEntries int
-	ttl        time.Duration
+	maxEntries    int
+	ttl           time.Duration
+	requiresRelay bool
 }
 
 // WithMaxEntries sets the number beyond which the least recently used entry is evicted. The default is 10,000.
@@ -28,6 +30,9 @@ func WithMaxEntries(count int) CacheOption {
 // WithTTL sets the lifetime of an entry. The default is one hour, which limits the harm of an invalidation that never
 // comes. With 0, an entry has no end.
 func WithTTL(ttl time.Duration) CacheOption { return func(o *cacheOptions) { o.ttl = ttl } }
+
+// RequireRelay makes the cache current only while a relay vouches that it has passed on every change of the database.
+func RequireRelay() CacheOption { return func(o *cacheOptions) { o.requiresRelay = true } }
 
 // CacheStats says how the calls of [Cache.Get] were served. Each call counts once.
 type CacheStats struct {
@@ -45,7 +50,10 @@ type Cache[V any] struct {
 	outbox   *outbox
 	topic    string
 	position string
-	store    store[V]
+	// Whether the cache needs heartbeats, and the instant until which the last one counts.
+	needsHeartbeats bool
+	vouchedUntil    atomic.Int64
+	store           store[V]
 	// The lock of the store guards them.
 	stats CacheStats
 }
@@ -73,6 +81,8 @@ func NewCache[V any](client *Client, topic string, load func(ctx context.Context
 		stream: newStream(client, topic),
 		outbox: &outbox{client: client, topic: topic, queuedKeys: map[string]*batch{}},
 		topic:  topic,
+		// A test has no relay, and invalidates for itself.
+		needsHeartbeats: o.requiresRelay && !client.isInMemory,
 		store: store[V]{
 			load:    load,
 			entries: entries[V]{capacity: o.maxEntries, ttl: o.ttl, byKey: map[string]*list.Element{}},
@@ -80,6 +90,7 @@ func NewCache[V any](client *Client, topic string, load func(ctx context.Context
 		},
 	}
 	c.stream.isPrompt = true
+	c.stream.objection = c.explainRelay
 	if client.isInMemory {
 		// A test's first Get already uses the cache. This fails only if the client is closed.
 		_ = c.connect(c.stream.ctx)
@@ -93,7 +104,16 @@ func missingLoader[V any](context.Context, string) (none V, err error) {
 }
 
 // Current reports whether the cache is in use. While it is not, each Get calls the loader.
-func (c *Cache[V]) Current() bool { return c.stream.current() }
+func (c *Cache[V]) Current() bool { return c.isCurrentAt(now()) }
+
+// Reason says why the cache is not current, such as "disconnected" or "no_relay". It is empty if the cache is current.
+func (c *Cache[V]) Reason() string {
+	reason := c.stream.reason()
+	if reason == "" && !c.isVouchedAt(now()) {
+		return "no_relay"
+	}
+	return reason
+}
 
 // WaitUntilCurrent returns nil once the cache is current. Its error has the reason if ctx ends first, or if the cache is closed.
 func (c *Cache[V]) WaitUntilCurrent(ctx context.Context) error {
@@ -113,7 +133,7 @@ func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 	began := now()
 	c.store.mu.Lock()
 	// It is checked under the lock, so that no flight begins after the cache was emptied for a doubt.
-	if !c.stream.isCurrentAt(began) {
+	if !c.isCurrentAt(began) {
 		c.stats.Bypassed++
 		c.store.mu.Unlock()
 		return c.bypass(ctx, key)
@@ -153,6 +173,19 @@ func (c *Cache[V]) Close() {
 	c.store.dropAll()
 }
 
+func (c *Cache[V]) isCurrentAt(at instant) bool { return c.isVouchedAt(at) && c.stream.isCurrentAt(at) }
+
+func (c *Cache[V]) isVouchedAt(at instant) bool {
+	return !c.needsHeartbeats || at < instant(c.vouchedUntil.Load())
+}
+
+func (c *Cache[V]) explainRelay() string {
+	if c.isVouchedAt(now()) {
+		return ""
+	}
+	return "no relay has sent a heartbeat on " + c.topic + " in the last 5 s"
+}
+
 // bypass may see a newer value than the cache has or gets meanwhile, and no later read may go back to that.
 func (c *Cache[V]) bypass(ctx context.Context, key string) (V, error) {
 	c.store.drop(key)
@@ -180,6 +213,9 @@ func (c *Cache[V]) handleNext(connection *connection) error {
 	if err := connection.read(connection.ctx, &event); err != nil {
 		return err
 	}
+	if c.needsHeartbeats {
+		c.checkRelay(&event, connection)
+	}
 	// Repeats are not skipped, because a publisher may use an id again.
 	switch {
 	case event.OverlayTopic != "":
@@ -197,6 +233,17 @@ func (c *Cache[V]) handleNext(connection *connection) error {
 	}
 	c.position = event.OverlayPosition
 	return nil
+}
+
+func (c *Cache[V]) checkRelay(event *cloudEvent, connection *connection) {
+	at := now()
+	// The next heartbeat may be an old one, from a frozen sidecar or a healed cut, and must revive nothing.
+	if !c.isVouchedAt(at) {
+		c.store.dropAll()
+	}
+	if isHeartbeat(event.DataContentType) && connection.isCurrentAt(at) {
+		c.vouchedUntil.Store(int64(at + heartbeatLifetime))
+	}
 }
 
 func (c *Cache[V]) handleMessage(event *cloudEvent) {

@@ -17,6 +17,8 @@ type stream struct {
 	names string
 	// The reader runs no code of the application.
 	isPrompt bool
+	// It says why the stream's owner is not current even if the stream is. Without an objection, its text is empty.
+	objection func() string
 	// It ends when the stream or the client is closed.
 	ctx        context.Context
 	close      context.CancelFunc
@@ -31,12 +33,20 @@ type stream struct {
 
 func newStream(client *Client, names ...string) *stream {
 	ctx, cancel := context.WithCancel(client.ctx)
-	return &stream{client: client, names: strings.Join(names, ", "), ctx: ctx, close: cancel}
+	return &stream{client: client, names: strings.Join(names, ", "), objection: func() string { return "" }, ctx: ctx, close: cancel}
 }
 
 func (s *stream) current() bool { return s.isCurrentAt(now()) }
 
 func (s *stream) isCurrentAt(at instant) bool { return s.connection.Load().isCurrentAt(at) }
+
+// reason says in a word why the stream is not current. It is empty if the stream is current.
+func (s *stream) reason() string {
+	if c := s.connection.Load(); c != nil {
+		return c.reason()
+	}
+	return "disconnected"
+}
 
 // waitUntilCurrent needs follow to run. The subject begins the error's text.
 func (s *stream) waitUntilCurrent(ctx context.Context, subject string) error {
@@ -45,7 +55,7 @@ func (s *stream) waitUntilCurrent(ctx context.Context, subject string) error {
 	for {
 		progress := s.nextProgress()
 		switch {
-		case s.current():
+		case s.current() && s.objection() == "":
 			return nil
 		case s.ctx.Err() != nil:
 			return &Error{Detail: subject + " is closed"}
@@ -89,6 +99,8 @@ func (s *stream) explain() (status int, detail string) {
 		return refusal.Status, refusal.Detail
 	case s.failure != nil:
 		return 0, s.failure.Error()
+	case s.current() && s.objection() != "":
+		return 0, s.objection()
 	case c != nil:
 		return 0, c.explain()
 	}

@@ -159,7 +159,7 @@ func (s *Subscription) Current() bool { return s.stream.current() }
 
 // Reason says why the subscription is not current, such as "partition" or "disconnected". It is empty if the
 // subscription is current.
-func (s *Subscription) Reason() string { return s.stream.connection.Load().reason() }
+func (s *Subscription) Reason() string { return s.stream.reason() }
 
 // Position is where [After] resumes behind the events that you have had. Within a pack, it is before that pack.
 func (s *Subscription) Position() string { return *s.position.Load() }

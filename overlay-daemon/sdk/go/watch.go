@@ -64,6 +64,9 @@ func (c *Client) Watch(ctx context.Context, keys []string, options ...WatchOptio
 // Current reports whether the map has all keys, and is current.
 func (w *Watch) Current() bool { return w.stream.current() }
 
+// Reason says why the map is not current, such as "partition" or "unknown". It is empty if the map is current.
+func (w *Watch) Reason() string { return w.stream.reason() }
+
 // WaitUntilCurrent returns nil once the watch is current. Its error has the reason if ctx ends first, or if the watch is closed.
 func (w *Watch) WaitUntilCurrent(ctx context.Context) error {
 	return w.stream.waitUntilCurrent(ctx, "the watch")
@@ -106,8 +109,8 @@ func (w *Watch) connect(ctx context.Context) error {
 func (w *Watch) handleNext(c *connection) error {
 	var change struct {
 		entry
-		Type, Detail, Unknown string
-		RemembersSince        time.Time `json:"remembers_since"`
+		Type, Reason, Detail, Unknown string
+		RemembersSince                time.Time `json:"remembers_since"`
 	}
 	if err := c.read(c.ctx, &change); err != nil {
 		return err
@@ -126,7 +129,7 @@ func (w *Watch) handleNext(c *connection) error {
 		}
 		w.mu.Lock()
 		w.remembersSince = change.RemembersSince
-		c.setState(sidecarState{Current: isSynced, Detail: cmp.Or(change.Detail, change.Unknown)})
+		c.setState(sidecarState{Current: isSynced, Reason: cmp.Or(change.Reason, "unknown"), Detail: cmp.Or(change.Detail, change.Unknown)})
 		w.mu.Unlock()
 		w.onState()
 	case "error":

@@ -27,7 +27,8 @@ type command struct {
 	Data                                                         json.RawMessage
 	Events                                                       []json.RawMessage
 	Timeout, Since, TTL, Seconds                                 float64
-	MaxEntries                                                   int `json:"max_entries"`
+	MaxEntries                                                   int  `json:"max_entries"`
+	RequireRelay                                                 bool `json:"require_relay"`
 	Load                                                         int64
 	Value, How                                                   string
 	Calls                                                        []command
@@ -288,7 +289,7 @@ func run(ctx context.Context, c command) (result any, err error) {
 	case "is_current":
 		result = map[string]interface{ Current() bool }{"subscription": subscription, "watch": watch, "cache": cache}[c.What].Current()
 	case "reason":
-		result = orNil(subscription.Reason())
+		result = orNil(map[string]interface{ Reason() string }{"": subscription, "watch": watch, "cache": cache}[c.What].Reason())
 	case "get":
 		found, err := client.Get(ctx, c.Key)
 		return answer(found), err
@@ -311,6 +312,9 @@ func run(ctx context.Context, c command) (result any, err error) {
 		var options []overlay.CacheOption
 		if c.TTL != 0 {
 			options = append(options, overlay.WithTTL(seconds(c.TTL)))
+		}
+		if c.RequireRelay {
+			options = append(options, overlay.RequireRelay())
 		}
 		if c.MaxEntries != 0 {
 			options = append(options, overlay.WithMaxEntries(c.MaxEntries))

@@ -107,7 +107,7 @@ const commands = {
     await open.subscription[Symbol.asyncIterator]().return();
   },
   is_current: ({ what }) => open[what].current,
-  reason: () => open.subscription.reason ?? null,
+  reason: ({ what = "subscription" }) => open[what].reason ?? null,
   wait_until_current: ({ what, timeout }) => open[what].waitUntilCurrent(limits(timeout)),
   get: async ({ key, timeout }) => answer(await open.client.get(key, { timeout: ms(timeout) })),
   set: ({ key, data, ttl, timeout }) => open.client.set(key, decode(data), { ttl: ms(ttl), timeout: ms(timeout) }),
@@ -123,8 +123,8 @@ const commands = {
     const found = [(await client.get(key)).value, (await client.list(key)).values.get(key), watch.get(key).value];
     return found.map(({ expires }) => (expires ? expires.getTime() / 1000 : null));
   },
-  open_cache({ topic, max_entries: maxEntries, ttl }) {
-    open.cache = open.client.cache(topic, load, { maxEntries, ttl: ms(ttl) });
+  open_cache({ topic, max_entries: maxEntries, ttl, require_relay: requireRelay }) {
+    open.cache = open.client.cache(topic, load, { maxEntries, ttl: ms(ttl), requireRelay });
   },
   cached: ({ key }) => open.cache.get(key),
   async read_while({ key, value }) {

@@ -98,8 +98,8 @@ class App:
     async def is_current(self, what):
         return getattr(self, what).current
 
-    async def reason(self):
-        return self.subscription.reason
+    async def reason(self, what="subscription"):
+        return getattr(self, what).reason
 
     async def wait_until_current(self, what, **rest):
         await getattr(self, what).wait_until_current(**rest)

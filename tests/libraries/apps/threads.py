@@ -87,8 +87,8 @@ class App:
     def is_current(self, what):
         return getattr(self, what).current
 
-    def reason(self):
-        return self.subscription.reason
+    def reason(self, what="subscription"):
+        return getattr(self, what).reason
 
     def wait_until_current(self, what, **rest):
         getattr(self, what).wait_until_current(**rest)

@@ -4,9 +4,11 @@ import type { Connection } from "./connection.js";
 import { wellFormed } from "./encoding.js";
 import { Entries } from "./entries.js";
 import { OverlayError } from "./error.js";
+import { Exchange } from "./exchange.js";
 import { Flight } from "./flight.js";
 import { CALL, type CallOptions, checkOptions } from "./options.js";
 import { ALL, CLEAR, type Keys, Outbox } from "./outbox.js";
+import { HEARTBEAT_LIFETIME, isHeartbeat } from "./relay.js";
 import { Stream } from "./stream.js";
 import { type CloudEvent, GAP, handleNotice, isIsolated, packed } from "./subscription.js";
 import type { Transport } from "./transport.js";
@@ -19,6 +21,8 @@ export interface CacheOptions {
   maxEntries?: number;
   /** The lifetime of an entry, in milliseconds. The default is one hour. With `Infinity`, it has no end. */
   ttl?: number;
+  /** The cache is current only while a relay vouches that it has passed on every change of the database. */
+  requireRelay?: boolean;
 }
 
 /** How the calls of `get` were served. Each call counts once. */
@@ -51,6 +55,8 @@ export class Cache<V> {
   readonly #flights = new Map<string, Flight<V>>();
   readonly #stats: CacheStats = { hits: 0, misses: 0, bypassed: 0 };
   #position = "";
+  /** Until when the last heartbeat counts. It is infinite if the cache needs none. */
+  #vouchedUntil: number;
 
   /** @internal */
   constructor(transport: Transport, topic: string, load: (key: string) => V | PromiseLike<V>, options: CacheOptions) {
@@ -62,6 +68,8 @@ export class Cache<V> {
     this.#transport = transport;
     this.#topic = topic;
     this.#load = load;
+    // A test has no relay, and invalidates for itself.
+    this.#vouchedUntil = options.requireRelay && !(transport instanceof Exchange) ? -Infinity : Infinity;
     this.#outbox = new Outbox(transport, topic);
     this.#stream = new Stream(transport, topic, { isPrompt: true });
     void this.#stream.follow(this.#connect.bind(this), this.#handle.bind(this));
@@ -69,7 +77,12 @@ export class Cache<V> {
 
   /** Whether the cache is in use. While it is not, each `get` calls the loader. */
   get current(): boolean {
-    return this.#stream.current;
+    return this.#isCurrentAt(performance.now());
+  }
+
+  /** Why the cache is not current, such as "disconnected" or "no_relay". Undefined if it is current. */
+  get reason(): string | undefined {
+    return this.#stream.reason ?? (performance.now() < this.#vouchedUntil ? undefined : "no_relay");
   }
 
   /** A snapshot of the counts since the cache was created. */
@@ -80,7 +93,9 @@ export class Cache<V> {
   /** Resolves once the cache is current. It rejects with the reason when the time is over, or the cache is closed. */
   async waitUntilCurrent(options: CallOptions = {}): Promise<void> {
     checkOptions(options, CALL);
-    await this.#stream.waitUntilCurrent("the cache", options);
+    await this.#stream.waitUntilCurrent("the cache", options, () =>
+      this.reason === "no_relay" ? `no relay has sent a heartbeat on ${this.#topic} in the last 5 s` : undefined,
+    );
   }
 
   /** Returns the cached value, or else the loader's. Callers that miss the same key share one load. */
@@ -88,7 +103,7 @@ export class Cache<V> {
     // With another type, no message could ever name the key.
     if (typeof key !== "string") return Promise.reject(new TypeError("the keys of a cache are strings"));
     const now = performance.now();
-    if (!this.#stream.isCurrentAt(now)) {
+    if (!this.#isCurrentAt(now)) {
       this.#stats.bypassed++;
       return this.#bypass(key);
     }
@@ -127,6 +142,10 @@ export class Cache<V> {
   close(): void {
     this.#stream.close();
     this.#drop(ALL);
+  }
+
+  #isCurrentAt(now: number): boolean {
+    return now < this.#vouchedUntil && this.#stream.isCurrentAt(now);
   }
 
   /** This load may see a newer value than the cache has or gets meanwhile, and no later read may go back to that. */
@@ -169,6 +188,7 @@ export class Cache<V> {
   }
 
   #handle(event: CloudEvent, connection: Connection<CloudEvent>): void {
+    if (this.#vouchedUntil !== Infinity) this.#checkRelay(event, connection);
     if (event.overlaytopic !== undefined) {
       // Repeats are not skipped, because a publisher may use an id again.
       this.#handleMessage(event);
@@ -178,6 +198,14 @@ export class Cache<V> {
       handleNotice(event, connection);
     }
     this.#position = event.overlayposition;
+  }
+
+  #checkRelay(event: CloudEvent, connection: Connection<CloudEvent>): void {
+    const now = performance.now();
+    // The next heartbeat may be an old one, from a frozen sidecar or a healed cut, and must revive nothing.
+    if (now >= this.#vouchedUntil) this.#drop(ALL);
+    if (isHeartbeat(event.datacontenttype) && connection.isCurrentAt(now))
+      this.#vouchedUntil = now + HEARTBEAT_LIFETIME;
   }
 
   #handleMessage(event: CloudEvent): void {

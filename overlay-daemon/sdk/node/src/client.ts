@@ -95,7 +95,7 @@ export class Client {
     if (typeof load !== "function") {
       throw new TypeError("a cache needs a function that loads a key, as in cache(topic, load)");
     }
-    checkOptions(options, ["maxEntries", "ttl"]);
+    checkOptions(options, ["maxEntries", "ttl", "requireRelay"]);
     return new Cache(this.#transport, topic, load, options);
   }
 

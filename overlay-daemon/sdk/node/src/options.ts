@@ -11,6 +11,7 @@ const TYPES = {
   after: "string",
   maxEntries: "number",
   onChange: "function",
+  requireRelay: "boolean",
   sender: "string",
   signal: "object",
   since: "number",

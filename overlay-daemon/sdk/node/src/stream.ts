@@ -53,18 +53,31 @@ export class Stream<Event> {
     return this.connection ? this.connection.isCurrentAt(now) : this.#transport.isImmediate && !this.isClosed;
   }
 
-  /** It needs `follow` to run. `subject` begins the error's text. */
-  async waitUntilCurrent(subject: string, options: CallOptions): Promise<void> {
-    if (this.current) return;
+  /** Why the stream is not current, in a word. */
+  get reason(): string | undefined {
+    if (this.current) return undefined;
+    const connection = this.connection;
+    if (!connection || connection.hasEnded) return "disconnected";
+    if (connection.isOverdue) return "behind";
+    return connection.reason ?? "behind";
+  }
+
+  /**
+   * It needs `follow` to run. `subject` begins the error's text. `objection` says why the stream's owner is not current
+   * even if the stream is.
+   */
+  async waitUntilCurrent(subject: string, options: CallOptions, objection?: () => string | undefined): Promise<void> {
+    const isCurrent = () => this.current && !objection?.();
+    if (isCurrent()) return;
     await new Promise<void>((resolve, reject) => {
       const finish = () => {
         stopLimit();
         this.#observers.delete(observe);
-        if (this.current) resolve();
-        else reject(this.#notCurrent(subject, options.signal?.reason));
+        if (isCurrent()) resolve();
+        else reject(this.#notCurrent(subject, options.signal?.reason, this.current ? objection?.() : undefined));
       };
       const observe = () => {
-        if (this.current || this.isClosed) finish();
+        if (isCurrent() || this.isClosed) finish();
       };
       const stopLimit = onLimit(options, finish);
       this.#observers.add(observe);
@@ -122,13 +135,14 @@ export class Stream<Event> {
     for (const observe of this.#observers) observe();
   };
 
-  #notCurrent(subject: string, cause: unknown): OverlayError {
+  #notCurrent(subject: string, cause: unknown, objection?: string): OverlayError {
     if (this.isClosed) return new OverlayError(`${subject} is closed`);
     const failure = this.#failure;
     if (failure instanceof OverlayError) {
       return new OverlayError(`${subject} is not current: ${failure.detail}`, failure.status, false, { cause });
     }
-    const detail = failure ? describe(failure) : (this.connection?.explanation ?? "the sidecar has not answered yet");
+    const explanation = objection ?? this.connection?.explanation ?? "the sidecar has not answered yet";
+    const detail = failure ? describe(failure) : explanation;
     return new OverlayError(`${subject} is not current: ${detail}`, undefined, false, { cause });
   }
 }

@@ -135,11 +135,7 @@ export class Subscription implements AsyncIterable<Message | Gap> {
 
   /** Why the subscription is not current, such as "partition" or "disconnected". Undefined if it is current. */
   get reason(): string | undefined {
-    if (this.current) return undefined;
-    const connection = this.#stream.connection;
-    if (!connection || connection.hasEnded) return "disconnected";
-    if (connection.isOverdue) return "behind";
-    return connection.reason ?? "behind";
+    return this.#stream.reason;
   }
 
   /** Pass it as `after` to resume behind the events that you have had. Within a pack, it is before that pack. */

@@ -64,6 +64,7 @@ interface Entry {
 interface State {
   current: boolean;
   remembers_since?: string;
+  reason?: string;
   /** One of these says why a watch is not synced. */
   detail?: string;
   unknown?: string;
@@ -194,6 +195,11 @@ export class Watch {
     return this.#stream.current;
   }
 
+  /** Why the map is not current, such as "partition" or "unknown". Undefined if it is current. */
+  get reason(): string | undefined {
+    return this.#stream.reason;
+  }
+
   /** Resolves once the watch is current. It rejects with the reason when the time is over, or the watch is closed. */
   async waitUntilCurrent(options: CallOptions = {}): Promise<void> {
     checkOptions(options, CALL);
@@ -239,6 +245,7 @@ export class Watch {
         if (change.type === "synced") for (const key of this.#unconfirmed) await this.#put(key, undefined);
         this.#remembersSince = remembersSince(change);
         connection.saysCurrent = change.type === "synced";
+        connection.reason = change.reason ?? "unknown";
         connection.doubt = change.detail ?? change.unknown;
         return this.#onState?.();
       case "error":

@@ -29,7 +29,9 @@ def _checked_key(key: str, advice: str = "") -> str:
 
 
 class _BaseCache(Generic[V]):
-    def __init__(self, sidecar: Sidecar, topic: str, load: object, max_entries: int, ttl: float | None) -> None:
+    def __init__(
+        self, sidecar: Sidecar, topic: str, load: object, max_entries: int, ttl: float | None, require_relay: bool
+    ) -> None:
         if not callable(load):
             raise TypeError("a cache needs a function that loads a key, as in cache(topic, load)")
         if isinstance(topic, str):
@@ -43,7 +45,7 @@ class _BaseCache(Generic[V]):
         self._is_closed = False
 
         def new_entries() -> Entries[V]:
-            entries = Entries[V](sidecar, topic, max_entries, ttl or math.inf)
+            entries = Entries[V](sidecar, topic, max_entries, ttl or math.inf, require_relay=require_relay)
             if self._is_closed:
                 entries.close()
             return entries
@@ -57,6 +59,13 @@ class _BaseCache(Generic[V]):
         entries = self._entries.get()
         entries.start()
         return entries.current
+
+    @property
+    def reason(self) -> str | None:
+        """Why the cache is not current, such as "disconnected" or "no_relay". None if it is current."""
+        entries = self._entries.get()
+        entries.start()
+        return entries.reason
 
     @property
     def stats(self) -> CacheStats:
@@ -85,11 +94,17 @@ class Cache(_BaseCache[V]):
     """A read-through cache. Any thread may use it, and each process that does gets its own entries."""
 
     def __init__(
-        self, sidecar: Sidecar, topic: str, load: Callable[[str], V], max_entries: int, ttl: float | None
+        self,
+        sidecar: Sidecar,
+        topic: str,
+        load: Callable[[str], V],
+        max_entries: int,
+        ttl: float | None,
+        require_relay: bool,
     ) -> None:
         if inspect.iscoroutinefunction(load):
             raise TypeError(_ASYNC_LOADER)
-        super().__init__(sidecar, topic, load, max_entries, ttl)
+        super().__init__(sidecar, topic, load, max_entries, ttl, require_relay)
         self._load = load
 
     def get(self, key: str) -> V:
@@ -133,9 +148,15 @@ class AsyncCache(_BaseCache[V]):
     """A read-through cache with an asynchronous loader. Each process that uses it gets its own entries."""
 
     def __init__(
-        self, sidecar: Sidecar, topic: str, load: Callable[[str], Awaitable[V]], max_entries: int, ttl: float | None
+        self,
+        sidecar: Sidecar,
+        topic: str,
+        load: Callable[[str], Awaitable[V]],
+        max_entries: int,
+        ttl: float | None,
+        require_relay: bool,
     ) -> None:
-        super().__init__(sidecar, topic, load, max_entries, ttl)
+        super().__init__(sidecar, topic, load, max_entries, ttl, require_relay)
         self._load = load
 
     async def get(self, key: str) -> V:

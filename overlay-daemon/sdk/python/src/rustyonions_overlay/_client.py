@@ -95,13 +95,20 @@ class Client(_BaseClient):
         return watch
 
     def cache(
-        self, topic: str, load: Callable[[str], V], *, max_entries: int = 10_000, ttl: float | None = DEFAULT_TTL
+        self,
+        topic: str,
+        load: Callable[[str], V],
+        *,
+        max_entries: int = 10_000,
+        ttl: float | None = DEFAULT_TTL,
+        require_relay: bool = False,
     ) -> Cache[V]:
         """Returns a cache of what `load` returns for a key. Messages on `topic` drop its keys.
 
-        An entry lasts for `ttl` seconds, or without end if that is None.
+        An entry lasts for `ttl` seconds, or without end if that is None. With `require_relay`, the cache is current
+        only while a relay vouches that it has passed on every change of the database.
         """
-        return Cache(self._sidecar, topic, load, max_entries, ttl)
+        return Cache(self._sidecar, topic, load, max_entries, ttl, require_relay)
 
     def close(self) -> None:
         """Waits up to 5 s for unsent invalidations, flushes the publishers, and closes all that is open."""
@@ -178,12 +185,14 @@ class AsyncClient(_BaseClient):
         *,
         max_entries: int = 10_000,
         ttl: float | None = DEFAULT_TTL,
+        require_relay: bool = False,
     ) -> AsyncCache[V]:
         """Returns a cache of what `load` returns for a key. Messages on `topic` drop its keys.
 
-        An entry lasts for `ttl` seconds, or without end if that is None.
+        An entry lasts for `ttl` seconds, or without end if that is None. With `require_relay`, the cache is current
+        only while a relay vouches that it has passed on every change of the database.
         """
-        return AsyncCache(self._sidecar, topic, load, max_entries, ttl)
+        return AsyncCache(self._sidecar, topic, load, max_entries, ttl, require_relay)
 
     async def close(self) -> None:
         """Waits up to 5 s for unsent invalidations, flushes the publishers, and closes all that is open."""

@@ -1,6 +1,7 @@
 """The entries of a cache, the loads that fill them, and the messages that drop them."""
 
 import contextlib
+import math
 import threading
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
@@ -12,6 +13,7 @@ from typing import Any, Generic, TypeVar
 import httpx
 
 from ._connection import Connection, Event
+from ._relay import HEARTBEAT_LIFETIME, is_heartbeat
 from ._sidecar import TIMEOUT, OverlayError, Request, Sidecar
 from ._stream import Follower, stream_request
 from ._subscription import GAP, POSITION, handle_notice, is_pack
@@ -89,12 +91,16 @@ class Entries(Follower, Generic[V]):
     its result is not kept. Hits and invalidations take no lock, and rely on each operation of a dict being atomic.
     """
 
-    def __init__(self, sidecar: Sidecar, topic: str, max_entries: int, ttl: float) -> None:
+    def __init__(self, sidecar: Sidecar, topic: str, max_entries: int, ttl: float, *, require_relay: bool) -> None:
         super().__init__(sidecar, [topic])
         self._topic = topic
         self._max_entries = max_entries
         self._ttl = ttl
         self._position = ""
+        # A test has no relay, and invalidates for itself.
+        self._needs_heartbeats = require_relay and not sidecar.is_in_memory
+        # Until when the last heartbeat counts.
+        self._vouched_until = -math.inf if self._needs_heartbeats else math.inf
         self._entries: OrderedDict[str, Entry[V]] = OrderedDict()
         self._flights: dict[str, _Flight[V]] = {}
         # Orders the misses. It is never held during a load. It is reentrant, because the garbage collector may end an
@@ -107,6 +113,19 @@ class Entries(Follower, Generic[V]):
     @property
     def stats(self) -> CacheStats:
         return CacheStats(self._hits, self._misses, self._bypassed)
+
+    @property
+    def current(self) -> bool:
+        return super().current and monotonic() < self._vouched_until
+
+    @property
+    def reason(self) -> str | None:
+        return super().reason or (None if monotonic() < self._vouched_until else "no_relay")
+
+    def _why_not_current(self) -> str:
+        if self.reason == "no_relay":
+            return f"no relay has sent a heartbeat on {self._topic} in the last 5 s"
+        return super()._why_not_current()
 
     def request(self) -> Request:
         if not self._position:
@@ -124,6 +143,8 @@ class Entries(Follower, Generic[V]):
             self._position = ""
 
     def handle(self, event: Event, connection: Connection) -> None:
+        if self._needs_heartbeats:
+            self._check_relay(event, connection)
         # Repeats are not skipped, because a publisher may use an id again.
         if "overlaytopic" in event:
             self._handle_message(event)
@@ -135,6 +156,14 @@ class Entries(Follower, Generic[V]):
             if event["type"] == POSITION and event["data"].get("reason") == "isolated":
                 self.drop(None)
         self._position = event["overlayposition"]
+
+    def _check_relay(self, event: Event, connection: Connection) -> None:
+        now = monotonic()
+        # The next heartbeat may be an old one, from a frozen sidecar or a healed cut, and must revive nothing.
+        if now >= self._vouched_until:
+            self.drop(None)
+        if is_heartbeat(event) and now < connection.current_until:
+            self._vouched_until = now + HEARTBEAT_LIFETIME
 
     def _handle_message(self, event: Event) -> None:
         keys = _invalidated_keys(event)
@@ -157,7 +186,7 @@ class Entries(Follower, Generic[V]):
 
     def hit(self, key: str) -> Entry[V] | None:
         now = monotonic()
-        if now >= self.connection.current_until:
+        if now >= self.connection.current_until or now >= self._vouched_until:
             return None
         entries = self._entries
         entry = entries.get(key)

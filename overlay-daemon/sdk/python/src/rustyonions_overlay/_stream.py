@@ -66,6 +66,16 @@ class Follower(ABC):
         return time.monotonic() < self.connection.current_until
 
     @property
+    def reason(self) -> str | None:
+        """Why the stream is not current, in a word."""
+        connection = self.connection
+        if time.monotonic() < connection.current_until:
+            return None
+        if connection.has_ended or not self.has_connected:
+            return "disconnected"
+        return "behind" if connection.is_overdue else connection.reason or "behind"
+
+    @property
     def has_connected(self) -> bool:
         return isinstance(self.connection, SyncConnection)
 

@@ -70,6 +70,7 @@ class _Map(Follower):
                 connection.set_doubt(None)
                 self.has_state = True
             case "unsynced":
+                connection.reason = event.get("reason", "unknown")
                 connection.set_doubt(doubt_of(event))
                 self.remembers_since = remembers_since_of(event)
                 self.has_state = True
@@ -156,6 +157,11 @@ class Watch:
     def current(self) -> bool:
         """Whether the map has all keys, is current, and is less than 5 s behind the sidecar."""
         return self._started().current
+
+    @property
+    def reason(self) -> str | None:
+        """Why the map is not current, such as "partition" or "unknown". None if it is current."""
+        return self._started().reason
 
     @property
     def remembers_since(self) -> datetime | None:

@@ -262,7 +262,9 @@ async fn a_position_continues_an_earlier_subscription() {
     let after = subscription.position().to_string().parse().ok();
     let (subscription, (_daemon, _, (since, after))) =
         tokio::join!(test.client.subscribe(SubscribeOptions { after, ..options }), test.accept_subscriber());
-    assert!(subscription.is_ok() && since.is_some_and(|since| since >= 3_600_000 + START_DELAY_MS), "{since:?}");
+    let gap = Event::Gap { missed: 0, topic: Some("news".parse().unwrap()) };
+    assert_eq!(subscription.unwrap().next().await.unwrap().unwrap(), gap);
+    assert!(since.is_some_and(|since| since >= 3_600_000 + START_DELAY_MS), "{since:?}");
     assert_eq!(after, Some(first.envelope.id(TenantId(0))));
 }
 

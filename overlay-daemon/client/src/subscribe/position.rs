@@ -11,7 +11,7 @@ use overlay_protocol::subscriber;
 /// read in another process. It has at most 2 KiB.
 ///
 /// It counts the messages of each daemon, so resuming is exact at every daemon and with any clocks. Its text then begins
-/// with `v2.`. Until a daemon has given it counts, it is a [`Position`] and has that text.
+/// with `v2.`. Until a daemon has given it counts, it is a [`Position`], has that text, and resumes with a gap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint(pub(crate) subscriber::Position);
 

@@ -23,8 +23,8 @@ pub struct SubscribeOptions {
     /// Begin with the messages that were published within this time, as far as the daemon still has them. Without it,
     /// begin with new messages.
     pub since: Option<Duration>,
-    /// Go on where an earlier subscription ended, instead. At the same daemon, that is right after its last message; at
-    /// another one, some messages may come again. [`Client::resume`](crate::Client::resume) is exact at every daemon.
+    /// Go on at the time at which an earlier subscription ended, instead. A time can't prove that nothing is missing, so
+    /// a gap comes first. [`Client::resume`](crate::Client::resume) is exact at every daemon, and needs no gap.
     pub after: Option<Position>,
 }
 
@@ -147,7 +147,8 @@ impl Subscription {
         Checkpoint(self.state.position.clone())
     }
 
-    /// The same place by time, for [`SubscribeOptions::after`]. Prefer [`Self::checkpoint`], which depends on no clock.
+    /// The same place by time, for [`SubscribeOptions::after`]. Prefer [`Self::checkpoint`], which depends on no clock,
+    /// and so resumes without a gap.
     #[must_use]
     pub fn position(&self) -> Position {
         Position::new(self.state.position.unix_ms, self.state.position.last)

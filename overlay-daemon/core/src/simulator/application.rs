@@ -8,7 +8,7 @@ use overlay_protocol::feeds::Subscription;
 use overlay_protocol::subscriber::{Doubt, Item, Position, Start};
 
 use super::checker::Checker;
-use super::clock::{Drift, Jump};
+use super::clock::{Jump, set_ahead_ms};
 use super::ground_truth::{GroundTruth, MessageIndex};
 use super::network::Network;
 use super::pause::Pause;
@@ -41,7 +41,6 @@ pub(super) struct PlannedLeave {
 #[derive(Clone)]
 struct SavedPosition {
     text: String,
-    saved_at: u64,
     /// When the subscription that gave it began.
     subscribed_at: u64,
 }
@@ -140,8 +139,7 @@ impl Application {
         if let Source::Requested { subscription } | Source::Sidecar { subscription } = &self.source
             && subscription.position().counts.is_none()
         {
-            let drift = Drift::of(&self.clock_jumps, self.subscribed_at);
-            self.checker.handle_drift(drift, jump.at, u64::MAX);
+            self.checker.handle_clock_set_ahead(set_ahead_ms(&self.clock_jumps, self.subscribed_at));
         }
     }
 
@@ -163,17 +161,17 @@ impl Application {
         truth: &mut GroundTruth,
     ) {
         trace!(network, "{} begins at {position:?}", self.checker.name);
-        self.first_position = Some(self.save(position, network));
+        self.first_position = Some(self.save(position));
         self.checker.handle_first_position(up_to_date_at, self.since_ms.unwrap_or(0), network.now, truth);
         if matches!(self.source, Source::Sidecar { .. }) && position.counts.is_none() {
             // The sidecar read its clock when the request came.
-            self.checker.handle_drift(Drift::of(&self.clock_jumps, self.subscribed_at), network.now, u64::MAX);
+            self.checker.handle_clock_set_ahead(set_ahead_ms(&self.clock_jumps, self.subscribed_at));
         }
         self.handle_position(position, truth);
     }
 
-    fn save(&self, position: &Position, network: &Network) -> SavedPosition {
-        SavedPosition { text: checked_text(position), saved_at: network.now, subscribed_at: self.subscribed_at }
+    fn save(&self, position: &Position) -> SavedPosition {
+        SavedPosition { text: checked_text(position), subscribed_at: self.subscribed_at }
     }
 
     pub(super) fn handle_position(&mut self, position: &Position, truth: &GroundTruth) {
@@ -190,8 +188,7 @@ impl Application {
     }
 
     /// Begins a subscription, and returns where.
-    /// A daemon is asked for it by the time `asked_by`.
-    pub(super) fn subscribe(&mut self, asked_by: u64, network: &Network, truth: &mut GroundTruth) -> Start {
+    pub(super) fn subscribe(&mut self, network: &Network, truth: &mut GroundTruth) -> Start {
         self.subscribed_at = network.now;
         if self.rewinds {
             self.rewind();
@@ -201,8 +198,8 @@ impl Application {
         trace!(network, "{} resumes at {position:?}", self.checker.name);
         truth.coverage.resumptions += 1;
         if !saved.has_counts() {
-            let drift = Drift::of(&self.clock_jumps, saved.subscribed_at);
-            self.checker.handle_drift(drift, saved.saved_at, asked_by);
+            self.checker.handle_resumption_by_time(network.now);
+            self.checker.handle_clock_set_ahead(set_ahead_ms(&self.clock_jumps, saved.subscribed_at));
         }
         if position.is_exact {
             self.checker.handle_exact_resumption();
@@ -216,15 +213,12 @@ impl Application {
         self.rewinds = false;
         self.last_position.clone_from(&self.first_position);
         self.checker.rewind();
-        if !self.first_position.as_ref().is_some_and(SavedPosition::has_counts) {
-            self.checker.forget_processes();
-        }
     }
 
     /// Ends its subscription at this position.
     pub(super) fn leave(&mut self, position: &Position, away_ms: u64, network: &Network, truth: &mut GroundTruth) {
         trace!(network, "{} leaves", self.checker.name);
-        self.last_position = self.has_begun().then(|| self.save(position, network));
+        self.last_position = self.has_begun().then(|| self.save(position));
         self.checker.handle_end(network.now, truth);
         self.source = Source::Away { returns_at: network.now.saturating_add(away_ms) };
         self.planned_leave = None;

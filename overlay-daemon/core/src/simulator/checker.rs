@@ -10,9 +10,8 @@ use std::collections::BTreeSet;
 
 use overlay_protocol::control::START_DELAY_MS;
 
-use super::clock::Drift;
 use super::connection::Connection;
-use super::excuses::{Exemption, Separation};
+use super::excuses::Separation;
 use super::gap_causes::{Circumstances, GapCause};
 use super::ground_truth::{CURRENT_MS, DELAY_MS, Gaps, GroundTruth, Message, MessageIndex};
 use super::network::Host;
@@ -64,6 +63,8 @@ struct Subscription {
     first_gap: usize,
     /// Whether the clock was set ahead before it resumed, so that it may ask for more than the mesh has ever had.
     asks_too_early: bool,
+    /// When it resumed at a position that is only a time, until it gets the gap for that.
+    resumed_by_time_at: Option<u64>,
 }
 
 /// The checker of one application.
@@ -87,8 +88,6 @@ pub(super) struct Checker {
     beginning: Option<Beginning>,
     /// Whether the application has had a position with counts. One without them is only a time.
     has_counts: bool,
-    /// Messages that were sent until this time may be skipped, because the clock was set back before it resumed.
-    may_skip_until: u64,
     /// The topics on which it got a message that had overtaken another. Its position does not include such a message.
     overtaking_topics: BTreeSet<&'static str>,
     /// What `overtaking_topics` held when it last resumed. On these topics, the subscription can't tell a message that
@@ -119,7 +118,6 @@ impl Checker {
             response: Response::new(max_flows),
             beginning: None,
             has_counts: false,
-            may_skip_until: 0,
             overtaking_topics: BTreeSet::new(),
             ambiguous_topics: BTreeSet::new(),
             daemon: None,
@@ -206,17 +204,23 @@ impl Checker {
         }
     }
 
-    /// The application resumes at a position that is only a time, which it saved at `saved_at`. That time is wrong by
-    /// the drift of its clock. It gets what is sent after `asked_by` in any case.
-    pub(super) fn handle_drift(&mut self, drift: Drift, saved_at: u64, asked_by: u64) {
-        if drift.back_ms > 0 {
-            let skipped_until = asked_by.min(saved_at + drift.back_ms);
-            self.may_skip_until = self.may_skip_until.max(skipped_until);
-        }
+    /// The application resumes at a position that is only a time. It must get a gap before anything else, which stands
+    /// for all that was sent until now.
+    pub(super) fn handle_resumption_by_time(&mut self, now: u64) {
+        self.subscription.resumed_by_time_at = Some(now);
+    }
+
+    /// The application's position is only a time, and its clock was set ahead. So it may ask for that much more history.
+    pub(super) fn handle_clock_set_ahead(&mut self, ahead_ms: u64) {
         if let Some(beginning) = &mut self.beginning {
-            beginning.history_until = beginning.history_until.saturating_sub(drift.ahead_ms);
+            beginning.history_until = beginning.history_until.saturating_sub(ahead_ms);
         }
-        self.subscription.asks_too_early = drift.ahead_ms > 0;
+        self.subscription.asks_too_early |= ahead_ms > 0;
+    }
+
+    fn assert_owed_no_gap(&self, now: u64) {
+        let is_owed = self.subscription.resumed_by_time_at.is_some();
+        assert!(!is_owed, "{now}: {} has resumed at a time, and got no gap", self.name);
     }
 
     /// The application gets a message that has overtaken an earlier one from the same daemon.
@@ -236,6 +240,7 @@ impl Checker {
     }
 
     pub(super) fn handle_message(&mut self, index: MessageIndex, now: u64, truth: &mut GroundTruth) {
+        self.assert_owed_no_gap(now);
         self.check_completeness(now, truth);
         let name = &self.name;
         let message = &truth.messages[index];
@@ -254,8 +259,14 @@ impl Checker {
     pub(super) fn handle_gap(&mut self, topic: Option<String>, missed: u64, now: u64, truth: &mut GroundTruth) {
         self.check_completeness(now, truth);
         let gap = Gap { at: now, topic, missed, separation: truth.separation(now) };
-        let lost = self.lost_messages(&gap, truth);
-        assert!(self.has_cause(&gap, &lost, truth), "{now}: {} gets a gap without a cause: {gap:?}", self.name);
+        let mut lost = self.lost_messages(&gap, truth);
+        if let Some(resumed_at) = self.subscription.resumed_by_time_at.take() {
+            let is_earlier =
+                |message: &Message| gap.concerns(message.topic) && message.sent_at.is_some_and(|at| at <= resumed_at);
+            lost.extend((0..truth.messages.len()).filter(|index| is_earlier(&truth.messages[*index])));
+        } else {
+            assert!(self.has_cause(&gap, &lost, truth), "{now}: {} gets a gap without a cause: {gap:?}", self.name);
+        }
         assert!(self.topics.iter().any(|topic| gap.concerns(topic)), "{now}: {} gets a foreign {gap:?}", self.name);
         truth.coverage.gaps += 1;
         if missed > 0 {
@@ -321,6 +332,7 @@ impl Checker {
 
     /// The subscription says that it is current.
     pub(super) fn handle_current(&mut self, now: u64, truth: &mut GroundTruth) {
+        self.assert_owed_no_gap(now);
         self.check_completeness(now, truth);
         self.is_current = true;
         self.narrow_history(truth);
@@ -366,9 +378,7 @@ impl Checker {
             truth.coverage.reported += 1;
             return;
         }
-        let may_be_skipped = message.sent_at.unwrap() <= self.may_skip_until;
-        let clock_exemption = may_be_skipped.then_some(Exemption::ClockSetBack);
-        let Some(exemption) = truth.exemption(index, self.heard).or(clock_exemption) else {
+        let Some(exemption) = truth.exemption(index, self.heard) else {
             panic!("{now}: {} is current, and lacks {index} {message:?}. Its gaps: {:?}", self.name, self.gaps);
         };
         if super::trace_level() > 0 {
@@ -428,12 +438,6 @@ impl Checker {
         self.settled_at = 0;
         self.subscription = Subscription::default();
         self.has_counts = false;
-        self.may_skip_until = 0;
-    }
-
-    /// The application goes back to a position that is only a time, and so names no process.
-    pub(super) fn forget_processes(&mut self) {
-        self.heard = ProcessSet::EMPTY;
     }
 
     /// How many lost messages its gaps have counted.
@@ -455,7 +459,7 @@ mod tests {
     fn lacking_one() -> (Checker, GroundTruth) {
         let mut truth = GroundTruth::new(Gaps::Allowed);
         for daemon in [0, 1] {
-            let process = truth.handle_start(daemon, RETENTION);
+            let process = truth.handle_start(daemon, RETENTION, 0);
             truth.heard_by_survivors.add(process);
         }
         let mut checker = Checker::new("it".to_owned(), &["news"], usize::MAX);
@@ -495,21 +499,22 @@ mod tests {
         reported_by_gap_at(39_999);
     }
 
-    fn exempt_after_clock_was_set_back(back_ms: u64) -> u64 {
+    fn reported_after_resuming_by_time(at: u64) -> u64 {
         let (mut checker, mut truth) = lacking_one();
-        checker.handle_drift(Drift { back_ms, ahead_ms: 0 }, 5_000, 20_000);
-        checker.handle_current(60_000, &mut truth);
-        truth.coverage.exempt
+        checker.handle_resumption_by_time(at);
+        checker.handle_gap(None, 0, 15_000, &mut truth);
+        checker.handle_current(25_000, &mut truth);
+        truth.coverage.reported
     }
 
     #[test]
-    fn a_clock_that_was_set_back_excuses_the_messages_that_it_skips() {
-        assert_eq!(exempt_after_clock_was_set_back(5_000), 1);
+    fn the_gap_for_a_time_stands_for_earlier_messages() {
+        assert_eq!(reported_after_resuming_by_time(10_000), 1);
     }
 
     #[test]
     #[should_panic(expected = "is current, and lacks")]
-    fn a_clock_that_was_set_back_excuses_no_later_message() {
-        exempt_after_clock_was_set_back(4_999);
+    fn the_gap_for_a_time_stands_for_no_later_message() {
+        reported_after_resuming_by_time(9_999);
     }
 }

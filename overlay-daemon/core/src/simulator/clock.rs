@@ -17,31 +17,18 @@ pub(super) struct Jump {
     pub(super) by_ms: i64,
 }
 
-/// How far a wall clock has been set back and ahead, at most, since any moment of a period.
+/// How far a wall clock has been set ahead, at most, since any moment of the period from `since` until now.
 ///
-/// After a jump of +5 s and then one of -8 s, the clock is 8 s back for a time that was read between the two, and 3 s
-/// back for an earlier one. So `back_ms` is 8,000 and `ahead_ms` is 0.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Drift {
-    pub(super) back_ms: u64,
-    pub(super) ahead_ms: u64,
-}
-
-impl Drift {
-    /// The drift over the period from `since` until now.
-    pub(super) fn of(jumps: &[Jump], since: u64) -> Self {
-        let mut drift = Self::default();
-        let mut total_ms = 0;
-        for jump in jumps.iter().rev().take_while(|jump| jump.at >= since) {
-            total_ms += jump.by_ms;
-            if total_ms < 0 {
-                drift.back_ms = drift.back_ms.max(total_ms.unsigned_abs());
-            } else {
-                drift.ahead_ms = drift.ahead_ms.max(total_ms.unsigned_abs());
-            }
-        }
-        drift
+/// After a jump of -5 s and then one of +8 s, the clock is 8 s ahead for a time that was read between the two, and 3 s
+/// ahead for an earlier one. So the result is 8,000.
+pub(super) fn set_ahead_ms(jumps: &[Jump], since: u64) -> u64 {
+    let mut total_ms = 0;
+    let mut ahead_ms = 0;
+    for jump in jumps.iter().rev().take_while(|jump| jump.at >= since) {
+        total_ms += jump.by_ms;
+        ahead_ms = ahead_ms.max(total_ms);
     }
+    ahead_ms.unsigned_abs()
 }
 
 /// The two clocks of a process. The fields say what they show at time 0 of the simulation.
@@ -64,6 +51,10 @@ impl Clock {
         let max_error_ms = random.pick(&[50, 20_000, 600_000, DAY_MS]);
         self.unix_ms = random.within(UNIX_MS - max_error_ms..UNIX_MS + max_error_ms);
         self.unix_ms as i64 - before_ms as i64
+    }
+
+    pub(super) fn set_back(&mut self, ms: u64) {
+        self.unix_ms -= ms;
     }
 
     /// Sets the wall clock this far ahead of the true time.

@@ -129,7 +129,7 @@ impl Daemon {
             messages: config.gossip.dedupe_entries as usize,
             bytes: config.gossip.store_bytes,
         };
-        let own_process = truth.handle_start(host, retention);
+        let own_process = truth.handle_start(host, retention, network.now);
 
         let drain = config.drain.clone();
         let mut node = Node::new(config, peers, identity(host), incarnation, clock.at(network.now).now);

@@ -53,8 +53,6 @@ pub(super) enum Exemption {
     UnheardSuccessor,
     /// The same for the first process of a newcomer. To the survivors, it seems never to have started.
     UnheardNewcomer,
-    /// The application resumed at a time, and its clock had been set back past the message.
-    ClockSetBack,
 }
 
 impl GroundTruth {
@@ -74,7 +72,11 @@ impl GroundTruth {
         }
         // Normally only later messages can evict this one. But a log gets the messages of a disturbance in any order,
         // so all that were sent since the disturbance began count too.
-        let evictors_since = message.disturbed_since.unwrap_or(sent_at).min(sent_at);
+        let mut evictors_since = message.disturbed_since.unwrap_or(sent_at).min(sent_at);
+        // A daemon that starts logs a new message before the history that it fetches.
+        if self.started_at.iter().any(|at| (*at..*at + DELAY_MS).contains(&sent_at)) {
+            evictors_since = evictors_since.min(sent_at.saturating_sub(self.retention.ms));
+        }
         if filled_since.is_some_and(|since| evictors_since <= since + DELAY_MS) {
             return Some(Loss::Evicted);
         }

@@ -92,8 +92,18 @@ impl Subscriber {
     /// Sets its wall clock to a random time.
     pub(super) fn jump_clock(&mut self, network: &mut Network) {
         let by_ms = self.clock.jump(network.random.stream("clocks"));
+        self.handle_jump(Jump { at: network.now, by_ms });
+    }
+
+    /// Sets its wall clock back.
+    pub(super) fn set_clock_back(&mut self, ms: u32, now: u64) {
+        self.clock.set_back(ms.into());
+        self.handle_jump(Jump { at: now, by_ms: -i64::from(ms) });
+    }
+
+    fn handle_jump(&mut self, jump: Jump) {
         for application in &mut self.applications {
-            application.handle_jump(Jump { at: network.now, by_ms });
+            application.handle_jump(jump);
         }
     }
 
@@ -171,9 +181,7 @@ impl Subscriber {
     fn subscribe(&mut self, index: usize, network: &Network, truth: &mut GroundTruth) {
         let now = network.now;
         let topics = self.applications[index].checker.topics;
-        // A sidecar works out how much history to ask for when it reaches a daemon.
-        let asked_by = if self.is_sidecar { u64::MAX } else { now };
-        let start = self.applications[index].subscribe(asked_by, network, truth);
+        let start = self.applications[index].subscribe(network, truth);
         self.applications[index].source = if self.is_sidecar {
             match self.open_subscription(topics, start, now) {
                 Ok(subscription) => Source::Requested { subscription: Box::new(subscription) },

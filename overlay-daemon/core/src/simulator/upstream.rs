@@ -53,6 +53,8 @@ impl feeds::Feed for SharedFeed {
 struct Receiver {
     shared: Weak<SharedFeed>,
     is_live: bool,
+    start: Start,
+    opened_at: Time,
     /// None while it waits for a session.
     turn: Option<ReplayTurn>,
     /// Whether its first attempt has failed, or could not be made at once.
@@ -204,8 +206,8 @@ impl Upstream {
         let receiver = self.receivers.get_mut(&number).unwrap();
         let mut buffer = shared.buffer.lock().unwrap();
         match change {
-            Some(Change::Started) if receiver.is_live => buffer.events.handle_start(time.unix_ms),
-            Some(Change::Resumed | Change::Failed) => buffer.events.handle_resumption(time.unix_ms),
+            Some(Change::Started) if receiver.is_live => buffer.handle_start(time),
+            Some(Change::Resumed | Change::Failed) => buffer.handle_resumption(time),
             Some(Change::Started) | None => {}
         }
         loop {
@@ -234,10 +236,13 @@ impl Upstream {
 
     /// The applications of a feed may now get their answers, so the start of a replay must not move any more.
     fn delay(&mut self, shared: &SharedFeed, time: Time) {
-        self.receivers.get_mut(&shared.number).unwrap().is_delayed = true;
-        let Some(position) = &shared.replay_from else { return };
+        let receiver = self.receivers.get_mut(&shared.number).unwrap();
+        receiver.is_delayed = true;
+        if receiver.is_live {
+            return;
+        }
         let topics = shared.topics.iter().cloned().collect();
-        let start = Start::After(position.clone());
+        let start = receiver.start.postponed(receiver.opened_at, time);
         self.feeds.get_mut(&shared.number).unwrap().subscription =
             subscription(&self.settings, topics, start, self.tables.subscriber, time);
     }
@@ -272,13 +277,14 @@ impl feeds::Feeds for SharedFeeds<'_> {
         let position = start.position(self.time.unix_ms);
         let buffer = SharedBuffer::new(&start, doubt, upstream.tables.buffer_bytes, &ByteCounter::default(), self.time);
         let point = buffer.events.seek_head();
-        let number = upstream.open_feed(&topics, start, self.time, self.now);
+        let number = upstream.open_feed(&topics, start.clone(), self.time, self.now);
         let replay_from = (!is_live).then_some(position);
         let shared = Arc::new(SharedFeed { number, topics, replay_from, buffer: Mutex::new(buffer) });
         let turn = has_session.then(ReplayTurn::default);
-        upstream
-            .receivers
-            .insert(number, Receiver { shared: Arc::downgrade(&shared), is_live, turn, is_delayed: false });
+        upstream.receivers.insert(
+            number,
+            Receiver { shared: Arc::downgrade(&shared), is_live, start, opened_at: self.time, turn, is_delayed: false },
+        );
         if !has_session {
             upstream.delay(&shared, self.time);
         }

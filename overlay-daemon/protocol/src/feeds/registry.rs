@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use super::interest::Interest;
+use super::shared_buffer::SharedBuffer;
 use super::shell::{Feed, FeedRequest, Feeds, Place};
 use super::topics::Topics;
 use crate::counts::Cause;
-use crate::subscriber::{Doubt, JoinPoint, Position, Start};
+use crate::subscriber::{Buffer, Doubt, JoinPoint, Position, Start};
 use crate::time::Time;
 
 /// Once a token has so many live feeds, the next one asks for prefixes: more topics are likely to follow.
@@ -72,17 +73,17 @@ impl<F: Feed, S: Feeds<Feed = F>> Registry<'_, S> {
             are_sessions_short && matches!(occasion, Occasion::Beginning) && position.counts.is_none();
 
         let wants = |topic: &_| self.interest.topics.contains(topic);
-        if let Some(place) = self.find(&feeds, &position, |feed| feed.buffer().events.seek(&position, wants)) {
+        if let Some(place) = self.find(&feeds, &start, |events, position| events.seek(position, wants)) {
             return Ok(place);
         }
         if may_join_by_time {
-            if let Some(place) = self.find(&feeds, &position, |feed| feed.buffer().seek_by_time(&position, self.time)) {
+            if let Some(place) = self.find(&feeds, &start, Buffer::seek_by_time) {
                 return Ok(place);
             }
             // The readers of one feed lose their connections at the same message, and can still share exactly.
             let is_common = |feed: &Arc<F>| feed.replay_from().is_some_and(|from| from.last == position.last);
             if !feeds.iter().any(is_common) {
-                start = Start::After(Position::uncounted(position.unix_ms, None));
+                start = Start::Earlier { age_ms: start.age_ms(self.time), last: None };
             }
         }
 
@@ -94,12 +95,19 @@ impl<F: Feed, S: Feeds<Feed = F>> Registry<'_, S> {
         self.open(topics, start, doubt.unwrap_or_else(|| self.doubt(Cause::Behind)))
     }
 
-    /// The newest of these feeds that suits a subscription at `position`, and in which `seek` finds a place.
-    fn find(&self, feeds: &[Arc<F>], position: &Position, seek: impl Fn(&F) -> Option<JoinPoint>) -> Option<Place<F>> {
-        let is_near = |from: &Position| position.unix_ms.saturating_sub(from.unix_ms) <= MAX_EARLIER_MS;
+    /// The newest of these feeds that suits a subscription with this start, and in which `seek` finds a place.
+    fn find(
+        &self,
+        feeds: &[Arc<F>],
+        start: &Start,
+        seek: impl Fn(&Buffer<F::Body>, &Position) -> Option<JoinPoint>,
+    ) -> Option<Place<F>> {
+        let unix_ms = start.position(self.time.unix_ms).unix_ms;
+        let is_near = |from: &Position| unix_ms.saturating_sub(from.unix_ms) <= MAX_EARLIER_MS;
         let is_suitable = |feed: &&Arc<F>| feed.replay_from().is_none_or(is_near) && self.is_covered_by(feed);
+        let seek_in = |buffer: &SharedBuffer<_, _>| seek(&buffer.events, &buffer.position_of(start, self.time)?);
         let mut suitable = feeds.iter().rev().filter(is_suitable);
-        suitable.find_map(|feed| seek(feed).map(|point| (Arc::clone(feed), point)))
+        suitable.find_map(|feed| seek_in(&feed.buffer()).map(|point| (Arc::clone(feed), point)))
     }
 
     fn is_covered_by(&self, feed: &F) -> bool {

@@ -110,13 +110,28 @@ impl<T: Clone, E: Clone> SharedBuffer<T, E> {
         self.events.seek_start(|topic| topics.contains(topic), now).since(time.unix_ms)
     }
 
-    /// As [`Buffer::seek_by_time`]. If the wall clock was set since the feed was opened, its times say nothing.
-    pub(super) fn seek_by_time(&self, position: &Position, time: Time) -> Option<JoinPoint> {
-        let expected_unix_ms = self.opened_at.unix_ms + time.now.since(self.opened_at.now);
-        if time.unix_ms.abs_diff(expected_unix_ms) > MAX_DRIFT_MS {
-            return None;
-        }
-        self.events.seek_by_time(position)
+    /// A daemon has accepted a live feed.
+    pub fn handle_start(&mut self, time: Time) {
+        let now = self.now(time);
+        self.events.handle_start(now);
+    }
+
+    /// The feed goes on in another session, whose daemon may have another order.
+    pub fn handle_resumption(&mut self, time: Time) {
+        let now = self.now(time);
+        self.events.handle_resumption(now);
+    }
+
+    /// The position of a subscription that is created with `start` at `time`, by this buffer's clock. None if it has no
+    /// counts, and the wall clock was set since the feed was opened.
+    ///
+    /// The monotonic clock decides. The events' times are never earlier than by that clock, so none is skipped wrongly.
+    pub(super) fn position_of(&self, start: &Start, time: Time) -> Option<Position> {
+        let unix_ms = self.opened_at.unix_ms + time.now.since(self.opened_at.now);
+        let was_ahead = self.steady.unix_ms.saturating_sub(unix_ms) > MAX_DRIFT_MS;
+        let was_set = was_ahead || time.unix_ms.abs_diff(unix_ms) > MAX_DRIFT_MS;
+        let position = start.position(unix_ms);
+        (position.counts.is_some() || !was_set).then_some(position)
     }
 
     /// As [`Buffer::advance`], and wakes the readers that this concerns.
@@ -202,11 +217,6 @@ impl<T: Clone, E: Clone> SharedBuffer<T, E> {
         if let Some(waiter) = self.waiters.remove(&id) {
             reader.skip_to(waiter.next.unwrap_or_else(|| self.events.head().clone()));
         }
-    }
-
-    /// Whether this reader has read everything, and waits for more.
-    pub(super) fn waits(&self, id: u64) -> bool {
-        self.waiters.get(&id).is_some_and(|waiter| waiter.next.is_none())
     }
 
     /// Whether any reader waits for more.
@@ -308,10 +318,9 @@ mod tests {
     #[test]
     fn a_feed_is_not_joined_by_time_after_the_clock_was_set() {
         let buffer = Buffer::new(&Start::Since(0), DOUBT, 1_024, &ByteCounter::default(), TIME);
-        let position = Position::uncounted(30_000, None);
         for (elapsed_ms, may_join) in [(60_000, true), (1_000, false)] {
             let time = Time { now: TIME.now.after(elapsed_ms), unix_ms: TIME.unix_ms + 60_000 };
-            assert_eq!(buffer.seek_by_time(&position, time).is_some(), may_join);
+            assert_eq!(buffer.position_of(&Start::Since(0), time).is_some(), may_join);
         }
     }
 

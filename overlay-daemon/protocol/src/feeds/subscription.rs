@@ -7,6 +7,7 @@ use super::interest::Interest;
 use super::registry::{Occasion, Registry};
 use super::shared_buffer::End;
 use super::shell::{Feed, Feeds};
+use super::topics::Topics;
 use crate::subscriber::{Doubt, Item, Position, Reader, Start};
 use crate::time::{Millis, Time};
 
@@ -39,8 +40,9 @@ pub struct Subscription<F: Feed> {
     live: Option<Arc<F>>,
     /// When it next tries to move. None while it reads the newest live feed.
     move_at: Option<Millis>,
-    /// Since when it has waited for its feed.
-    waiting_since: Option<Millis>,
+    opened_at: Time,
+    /// How long before `opened_at` it began. Until it has counts, only that says where it must go on.
+    age_ms: u64,
 }
 
 impl<F: Feed> Subscription<F> {
@@ -56,6 +58,13 @@ impl<F: Feed> Subscription<F> {
         time: Time,
     ) -> Result<Self, F::Error> {
         let max_flows = feeds.sizes().reader_flows + interest.topics.len();
+        let age_ms = start.age_ms(time);
+        let needs_gap = start.needs_gap();
+        let start = match start {
+            // The gap is this subscription's own, and not one of a feed that others share.
+            Start::After(position) if needs_gap => Start::Earlier { age_ms, last: position.last },
+            start => start,
+        };
         let mut registry = Registry { feeds, interest: &interest, time };
         let (feed, point) = if start == Start::Now {
             let feed = registry.live(None)?;
@@ -64,9 +73,12 @@ impl<F: Feed> Subscription<F> {
         } else {
             registry.replay(start, Occasion::Beginning, None)?
         };
-        let reader = Reader::new(point, max_flows, time.unix_ms);
+        let mut reader = Reader::new(point, max_flows, time.unix_ms);
+        if needs_gap {
+            reader.begin_with_gap(time.unix_ms);
+        }
         let move_at = Some(time.now.after(MOVE_INTERVAL_MS));
-        Ok(Self { id, interest, feed, reader, live: None, move_at, waiting_since: None })
+        Ok(Self { id, interest, feed, reader, live: None, move_at, opened_at: time, age_ms })
     }
 
     /// No daemon has accepted its feed in time. A live feed would begin whenever the mesh is back, and others may publish
@@ -85,6 +97,12 @@ impl<F: Feed> Subscription<F> {
         self.reader.settle(&buffer.events, |topic| self.interest.topics.contains(topic));
     }
 
+    /// The topics that its application has asked for.
+    #[must_use]
+    pub fn topics(&self) -> &Topics {
+        &self.interest.topics
+    }
+
     /// The feed that it reads.
     #[must_use]
     pub fn feed(&self) -> &Arc<F> {
@@ -94,7 +112,20 @@ impl<F: Feed> Subscription<F> {
     /// Where another subscription would go on, right after the last item.
     #[must_use]
     pub fn position(&self) -> Position {
-        self.reader.position()
+        let mut position = self.reader.position();
+        if position.counts.is_none() {
+            position.unix_ms = self.opened_at.unix_ms.saturating_sub(self.age_ms);
+        }
+        position
+    }
+
+    /// Where another feed has to go on.
+    fn resumption(&self, time: Time) -> Start {
+        let position = self.reader.position();
+        if position.counts.is_some() {
+            return Start::After(position);
+        }
+        Start::Earlier { age_ms: self.age_ms, last: position.last }.postponed(self.opened_at, time)
     }
 
     /// Why it is not current. None if it is.
@@ -126,11 +157,9 @@ impl<F: Feed> Subscription<F> {
         loop {
             let read = self.feed.buffer().poll_read(self.id, &mut self.reader, &self.interest.topics, waker, time);
             let Poll::Ready(read) = read else {
-                self.waiting_since.get_or_insert(time.now);
                 self.feed.handle_demand();
                 return Poll::Pending;
             };
-            self.waiting_since = None;
             match read {
                 Ok(Some(item)) => return Poll::Ready(Ok(Next::Item(self.narrow(item)))),
                 Ok(None) => return Poll::Ready(Ok(Next::Doubt)),
@@ -148,17 +177,15 @@ impl<F: Feed> Subscription<F> {
 
     /// A gap in a feed with more topics may have counted messages that this subscription doesn't want.
     fn narrow(&self, item: Item<F::Body>) -> Item<F::Body> {
-        match item {
-            Item::Gap { topic: None, .. } if *self.feed.topics() != *self.interest.topics => {
-                Item::Gap { missed: 0, topic: self.interest.topics.only() }
-            }
-            item => item,
-        }
+        let Item::Gap { topic: None, missed } = item else { return item };
+        let missed = if *self.feed.topics() == *self.interest.topics { missed } else { 0 };
+        Item::Gap { missed, topic: self.interest.topics.only() }
     }
 
     fn replay(&mut self, occasion: Occasion, feeds: &mut impl Feeds<Feed = F>, time: Time) -> Result<(), F::Error> {
+        let start = self.resumption(time);
         let mut registry = Registry { feeds, interest: &self.interest, time };
-        let (feed, point) = registry.replay(Start::After(self.position()), occasion, self.reader.doubt())?;
+        let (feed, point) = registry.replay(start, occasion, self.reader.doubt())?;
         self.reader.resume(point, time.unix_ms);
         self.join(feed);
         self.move_at.get_or_insert(time.now.after(MOVE_INTERVAL_MS));
@@ -192,14 +219,11 @@ impl<F: Feed> Subscription<F> {
         if Arc::ptr_eq(&live, &self.feed) {
             return;
         }
-        let has_read_all = self.feed.buffer().waits(self.id);
         self.feed.buffer().stop_waiting(self.id, &mut self.reader);
-        let is_quiet =
-            has_read_all && self.waiting_since.is_some_and(|since| time.now.since(since) >= MOVE_INTERVAL_MS);
         let wants = |topic: &_| self.interest.topics.contains(topic);
         let mut buffer = live.buffer();
         buffer.expire(time);
-        let has_moved = self.reader.move_to(&buffer.events, wants, is_quiet);
+        let has_moved = self.reader.move_to(&buffer.events, wants);
         drop(buffer);
         if has_moved {
             self.join(live);

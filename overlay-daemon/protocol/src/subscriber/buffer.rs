@@ -23,7 +23,7 @@ use super::position::Position;
 use super::reader_flows::FlowRecord;
 use crate::counts::{Counts, Serial};
 use crate::identity::{Incarnation, Topic};
-use crate::message::{MessageId, PublisherId};
+use crate::message::PublisherId;
 
 /// The bytes that an entry takes besides its body and its counts.
 const ENTRY_BYTES: usize = 512;
@@ -206,12 +206,12 @@ impl<T> Buffer<T> {
     }
 
     /// The feed has only what is published from `at` on.
-    pub fn handle_start(&mut self, at: u64) {
+    pub(crate) fn handle_start(&mut self, at: u64) {
         self.coverage.handle_start(at);
     }
 
     /// The feed goes on in another session, whose daemon may have another order.
-    pub fn handle_resumption(&mut self, now: u64) {
+    pub(crate) fn handle_resumption(&mut self, now: u64) {
         self.coverage.handle_resumption(now);
     }
 
@@ -243,7 +243,7 @@ impl<T> Buffer<T> {
         let mut bytes = 0;
         if needs_entry {
             bytes = ENTRY_BYTES + body_bytes.unwrap_or(0) + COUNT_BYTES * origins;
-            let record = item.as_ref().and_then(|item| self.record(item, now));
+            let record = item.as_ref().and_then(|item| self.record(item));
             let is_repeat = matches!(item, Some(Item::Message { is_repeat: true, .. }));
             let repeats = if is_repeat { record.as_deref().map(|record| self.index_of(record)) } else { None };
             self.entries.push_back(Entry {
@@ -265,10 +265,10 @@ impl<T> Buffer<T> {
     }
 
     /// The record of an item that has brought the feed to its head. None for a gap.
-    fn record(&self, item: &Item<T>, now: u64) -> Option<Arc<FlowRecord>> {
+    fn record(&self, item: &Item<T>) -> Option<Arc<FlowRecord>> {
         let Item::Message { publisher, ref topic, number, skips, serial, .. } = *item else { return None };
         let is_counted = self.head.state.position.counts.is_some();
-        Some(FlowRecord::new(FlowMessage { publisher, topic, number, skips, serial, is_counted }, now, &self.counter))
+        Some(FlowRecord::new(FlowMessage { publisher, topic, number, skips, serial, is_counted }, &self.counter))
     }
 
     /// The index of the entry that has the first copy of a repeat. If that is evicted, any index is possible.
@@ -459,12 +459,6 @@ impl<T> Buffer<T> {
             head_index: self.head.index,
             first_index,
         }
-    }
-
-    /// Whether this message is in the buffer.
-    pub(super) fn contains(&self, message: MessageId) -> bool {
-        let mut last_messages = self.entries.iter().rev().filter_map(|entry| entry.state.position.last);
-        last_messages.any(|(_, last)| last == message)
     }
 
     /// The entry at a cursor. None at the head, and if the entry was evicted.

@@ -1,7 +1,6 @@
-//! Some positions have no counts: those that were saved in format 1, those of `since`, and those of subscriptions that
-//! begin while the mesh is away. Such a subscription resumes by time. The rules here
-//! estimate that time, and err towards the past, because a repeated message can be dropped and a missed one can't be
-//! noticed.
+//! A subscription has no counts at first if it asks for history, or begins while no daemon can give it any. Until it has
+//! some, it changes daemons and feeds by the time of its [start](super::Start). The rules here err towards the past,
+//! because a repeated message can be dropped and a missed one can't be noticed.
 
 use super::position::Position;
 use crate::control::START_DELAY_MS;
@@ -68,7 +67,7 @@ impl Watermark {
     }
 }
 
-/// For which times a buffer can stand in for a daemon, in milliseconds since 1970.
+/// For which times a buffer can stand in for a daemon, by the clock of that buffer.
 #[derive(Debug)]
 pub(super) struct Coverage {
     /// Everything that was published since then is in the buffer, or will come.

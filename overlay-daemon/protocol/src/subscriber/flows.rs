@@ -3,12 +3,10 @@
 //!
 //! For example, 4 was the last message of a flow. Then 4 is a repetition, 5 is new, and 8 needs a gap of three before
 //! it.
-//!
-//! Times are milliseconds since 1970.
 
 use lru::LruCache;
 
-use crate::counts::Serial;
+use crate::counts::{Cause, Serial};
 use crate::identity::{Incarnation, Topic};
 use crate::message::PublisherId;
 
@@ -40,6 +38,22 @@ pub(super) struct FlowMessage<'a> {
     pub(super) is_counted: bool,
 }
 
+/// The states that a subscription has been in.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Past {
+    was_current: bool,
+    /// Whether a cut may have kept earlier messages of a flow from its daemon.
+    was_cut_off: bool,
+}
+
+impl Past {
+    /// Notes why the subscription is not current. None if it is.
+    pub(super) fn handle_doubt(&mut self, cause: Option<Cause>) {
+        self.was_current |= cause.is_none();
+        self.was_cut_off |= matches!(cause, Some(Cause::Isolated | Cause::Partition));
+    }
+}
+
 /// What a subscription has had of one flow.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Flow {
@@ -48,7 +62,6 @@ pub(super) struct Flow {
     pub(super) last: u64,
     /// The origin that counted `last`, if that is known.
     pub(super) origin: Option<Incarnation>,
-    pub(super) delivered_at: u64,
     /// Whether a gap has come since `last` that may stand for messages of this flow.
     pub(super) follows_gap: bool,
     /// Whether the numbers that are skipped after `last` are certainly lost. They are not before a subscription has
@@ -57,23 +70,23 @@ pub(super) struct Flow {
 }
 
 impl Flow {
-    /// The flow as it would be if it began with `message`. `was_current` says whether the subscription has been current.
-    pub(super) fn begin(message: FlowMessage<'_>, was_current: bool, now: u64) -> Self {
+    /// The flow as it would be if it began with `message`.
+    pub(super) fn begin(message: FlowMessage<'_>, past: Past) -> Self {
         Self {
             complete_from: message.number,
             last: message.number,
             origin: message.serial.map(|serial| serial.origin),
-            delivered_at: now,
             follows_gap: false,
-            are_skips_losses: was_current || !message.is_counted,
+            are_skips_losses: past.was_current || !message.is_counted,
         }
     }
 
     /// Notes a further message, and returns how it follows those before it. `restarted` is from [`Self::begin`].
-    pub(super) fn advance(&mut self, restarted: Self, message: FlowMessage<'_>) -> Novelty {
+    pub(super) fn advance(&mut self, restarted: Self, message: FlowMessage<'_>, past: Past) -> Novelty {
         let FlowMessage { number, skips, is_counted, .. } = message;
         let last_owed = number.saturating_sub(1).saturating_sub(skips.into());
-        if number < self.complete_from && is_counted {
+        let may_be_owed = is_counted || past.was_cut_off;
+        if number < self.complete_from && may_be_owed {
             // It was neither delivered nor reported, and delivering it now would break the publisher's order. This one
             // gap stands for all earlier messages.
             self.complete_from = 0;
@@ -111,13 +124,13 @@ pub(super) struct Flows {
     flows: LruCache<(PublisherId, Topic), Flow>,
     capacity: usize,
     bytes: usize,
-    was_current: bool,
+    past: Past,
 }
 
 impl Flows {
     pub(super) fn new(capacity: usize) -> Self {
         // A cache with a capacity would allocate all of it at once.
-        Self { flows: LruCache::unbounded(), capacity, bytes: 0, was_current: false }
+        Self { flows: LruCache::unbounded(), capacity, bytes: 0, past: Past::default() }
     }
 
     /// The memory that the flows take.
@@ -125,9 +138,9 @@ impl Flows {
         self.bytes
     }
 
-    /// Notes that the subscription is current.
-    pub(super) fn handle_current(&mut self) {
-        self.was_current = true;
+    /// See [`Past::handle_doubt`].
+    pub(super) fn handle_doubt(&mut self, cause: Option<Cause>) {
+        self.past.handle_doubt(cause);
     }
 
     /// Notes a gap that came from upstream, so that the same messages are not reported again. None stands for any
@@ -141,11 +154,11 @@ impl Flows {
     }
 
     /// Notes a message, and returns how it follows those before it.
-    pub(super) fn insert(&mut self, message: FlowMessage<'_>, now: u64) -> Novelty {
+    pub(super) fn insert(&mut self, message: FlowMessage<'_>) -> Novelty {
         let key = (message.publisher, message.topic.clone());
-        let restarted = Flow::begin(message, self.was_current, now);
+        let restarted = Flow::begin(message, self.past);
         if let Some(flow) = self.flows.get_mut(&key) {
-            return flow.advance(restarted, message);
+            return flow.advance(restarted, message, self.past);
         }
         self.flows.put(key, restarted);
         self.bytes += flow_bytes(message.topic);

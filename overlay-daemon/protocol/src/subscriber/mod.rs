@@ -10,6 +10,7 @@
 
 mod tables;
 mod position;
+mod start;
 mod flows;
 mod reader_flows;
 mod doubt;
@@ -28,5 +29,6 @@ pub use doubt::{Doubt, SILENCE_MS};
 pub use position::{Position, PositionError};
 pub use reader::{Read, Reader};
 pub use reassembly::{InvalidEvent, Message};
-pub use subscription::{Event, Start, SubscriptionState};
+pub use start::Start;
+pub use subscription::{Event, SubscriptionState};
 pub use tables::TableSizes;

@@ -27,7 +27,7 @@ const INEXACT_WITH_LAST: u8 = 2;
 ///   counts are exact, the counts, and a checksum. Without the checksum, a damaged count could skip messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Position {
-    /// Where to resume without counts, in milliseconds since 1970 by this machine's clock.
+    /// Roughly where to resume without counts, in milliseconds since 1970 by this machine's clock. It proves nothing.
     pub unix_ms: u64,
     /// The daemon that delivered the last message, and that message.
     pub last: Option<(Incarnation, MessageId)>,

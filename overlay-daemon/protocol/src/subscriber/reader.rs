@@ -39,15 +39,24 @@ pub struct Reader {
     point: JoinPoint,
     flows: ReaderFlows,
     doubt: Option<Doubt>,
+    /// Whether it hands out a gap first. Until then it stays where it has joined, and is behind.
+    owes_gap: bool,
 }
 
 impl Reader {
     /// A reader that joins at `point`. It remembers the last message of `max_flows` pairs of publisher and topic.
     #[must_use]
     pub fn new(point: JoinPoint, max_flows: usize, now: u64) -> Self {
-        let mut reader = Self { point: point.clone(), flows: ReaderFlows::new(max_flows, now), doubt: None };
+        let mut reader =
+            Self { point: point.clone(), flows: ReaderFlows::new(max_flows), doubt: None, owes_gap: false };
         reader.resume(point, now);
         reader
+    }
+
+    /// Lets a new reader begin with a gap.
+    pub fn begin_with_gap(&mut self, now: u64) {
+        self.owes_gap = true;
+        self.doubt.get_or_insert(Doubt { cause: Cause::Behind, since_unix_ms: now });
     }
 
     /// Goes on in another buffer, at a place that was found for [`Self::position`]. It is behind until it has read what
@@ -59,16 +68,16 @@ impl Reader {
     }
 
     /// Moves to the buffer of a live feed, if that misses and repeats nothing on the topics that it `wants`. Returns
-    /// whether it did. A reader that is current waits until the live feed is too.
-    ///
-    /// `is_quiet` says that its present feed has brought nothing for a while.
-    pub fn move_to<T>(&mut self, live: &Buffer<T>, wants: impl Fn(&Topic) -> bool, is_quiet: bool) -> bool {
+    /// whether it did. A reader that is current waits until the live feed is too, and one without counts until it has some.
+    pub fn move_to<T>(&mut self, live: &Buffer<T>, wants: impl Fn(&Topic) -> bool) -> bool {
         if self.doubt.is_none() && live.doubt().is_some() {
             return false;
         }
         let position = self.judged_position();
-        let point = live.find_place(&position).or_else(|| self.seek_by_time(live, &position, is_quiet));
-        let Some(point) = point else { return false };
+        if position.counts.is_none() {
+            return false;
+        }
+        let Some(point) = live.find_place(&position) else { return false };
         if live.may_repeat(&point, |record| wants(record.topic()) && !self.flows.can_judge(record)) {
             return false;
         }
@@ -90,24 +99,6 @@ impl Reader {
             counts.retain(|serial| serial.origin != daemon);
         }
         position
-    }
-
-    /// In a mesh that does not count, finds a place in the live feed by time. Times depend on the clocks of other daemons,
-    /// so this is the last resort, for a reader that has caught up and whose last message can't name a place.
-    fn seek_by_time<T>(&self, live: &Buffer<T>, position: &Position, is_quiet: bool) -> Option<JoinPoint> {
-        if live.position().counts.is_some() {
-            return None;
-        }
-        // The live feed has had the reader's last message too, but from another daemon, whose order may differ.
-        let overlaps = match (position.last, live.head().state.position.last) {
-            (Some((own_daemon, message)), Some((live_daemon, _))) => {
-                own_daemon != live_daemon && live.contains(message)
-            }
-            _ => false,
-        };
-        let has_caught_up = is_quiet || overlaps;
-        let would_recognise_repetitions = position.unix_ms > self.flows.known_since();
-        if has_caught_up && would_recognise_repetitions { live.seek_by_time(position) } else { None }
     }
 
     /// Where another subscription would go on, right after the last item.
@@ -159,6 +150,9 @@ impl Reader {
 
     /// Skips to the next item for the topics that it `wants`, so that its first position and doubt are up to date.
     pub fn settle<T>(&mut self, buffer: &Buffer<T>, wants: impl Fn(&Topic) -> bool) {
+        if self.owes_gap {
+            return;
+        }
         while let Some(entry) = buffer.get(&self.point.cursor)
             && self.needed_item(entry, &wants).is_none()
         {
@@ -169,6 +163,9 @@ impl Reader {
 
     /// Moves past the next item for the topics that it `wants`, or to the next change of its doubt.
     pub fn read<T: Clone>(&mut self, buffer: &Buffer<T>, wants: impl Fn(&Topic) -> bool, now: u64) -> Read<T> {
+        if std::mem::take(&mut self.owes_gap) {
+            return Read::Item(Item::Gap { missed: 0, topic: None });
+        }
         loop {
             let cause_before = self.cause();
             self.check_lag(buffer, &wants, now);
@@ -188,7 +185,7 @@ impl Reader {
             if self.may_have_had(entry, &wants) {
                 return Read::MayRepeat;
             }
-            if let Some(item) = self.read_entry(entry, &wants, &buffer.counter, now) {
+            if let Some(item) = self.read_entry(entry, &wants, &buffer.counter) {
                 return Read::Item(item);
             }
         }
@@ -210,12 +207,11 @@ impl Reader {
         entry: &Entry<T>,
         wants: impl Fn(&Topic) -> bool,
         counter: &ByteCounter,
-        now: u64,
     ) -> Option<Item<T>> {
         let item = match self.needed_item(entry, wants) {
             None => None,
             Some(Item::Gap { missed, topic }) => {
-                self.flows.handle_gap(topic.as_ref(), now);
+                self.flows.handle_gap(topic.as_ref());
                 // A reader that is ahead of this feed may have had from another one what this one has missed.
                 let missed = if self.point.covered.is_empty() { *missed } else { 0 };
                 Some(Item::Gap { missed, topic: topic.clone() })
@@ -267,8 +263,6 @@ impl Reader {
             return;
         }
         self.doubt = self.point.cursor.state.doubt;
-        if self.doubt.is_none() {
-            self.flows.handle_current();
-        }
+        self.flows.handle_doubt(self.cause());
     }
 }

@@ -3,15 +3,13 @@
 //! A sidecar has thousands of readers, and most of them have had the same messages. So a feed makes one [`FlowRecord`]
 //! for each message, and a reader keeps only a reference to the last record of each flow, and 8 bytes of its own. It
 //! judges messages by the same rules as a subscription, in [`Flow`].
-//!
-//! Times are milliseconds since 1970.
 
 use std::sync::Arc;
 
 use overlay_sync::{ByteCounter, CountedBytes};
 
-use super::flows::{Flow, FlowMessage, Novelty};
-use crate::counts::Serial;
+use super::flows::{Flow, FlowMessage, Novelty, Past};
+use crate::counts::{Cause, Serial};
 use crate::identity::{Incarnation, Topic};
 use crate::message::PublisherId;
 
@@ -34,16 +32,15 @@ pub(super) struct FlowRecord {
     skips: u32,
     serial: Option<Serial>,
     is_counted: bool,
-    received_at: u64,
     /// A record can outlast its feed, so it counts its memory itself.
     _memory: CountedBytes,
 }
 
 impl FlowRecord {
-    pub(super) fn new(message: FlowMessage<'_>, received_at: u64, counter: &ByteCounter) -> Arc<Self> {
+    pub(super) fn new(message: FlowMessage<'_>, counter: &ByteCounter) -> Arc<Self> {
         let FlowMessage { publisher, topic, number, skips, serial, is_counted } = message;
         let _memory = counter.count(RECORD_BYTES + topic.as_str().len());
-        Arc::new(Self { publisher, topic: topic.clone(), number, skips, serial, is_counted, received_at, _memory })
+        Arc::new(Self { publisher, topic: topic.clone(), number, skips, serial, is_counted, _memory })
     }
 
     pub(super) fn topic(&self) -> &Topic {
@@ -93,7 +90,6 @@ impl Slot {
             complete_from: if self.complete_for == ALL { 0 } else { last.number - u64::from(self.complete_for) },
             last: last.number,
             origin: last.origin(),
-            delivered_at: last.received_at,
             follows_gap: self.follows_gap,
             are_skips_losses: self.are_skips_losses,
         }
@@ -108,24 +104,18 @@ pub(super) struct ReaderFlows {
     capacity: usize,
     /// Counts the messages, and wraps around.
     uses: u32,
-    known_since: u64,
-    was_current: bool,
+    past: Past,
     has_evicted: bool,
 }
 
 impl ReaderFlows {
-    pub(super) fn new(capacity: usize, now: u64) -> Self {
-        Self { slots: Vec::new(), capacity, uses: 0, known_since: now, was_current: false, has_evicted: false }
+    pub(super) fn new(capacity: usize) -> Self {
+        Self { slots: Vec::new(), capacity, uses: 0, past: Past::default(), has_evicted: false }
     }
 
     /// The memory that it shares with no other reader, with an eighth for the allocator's rounding.
     pub(super) fn bytes(&self) -> usize {
         self.slots.capacity() * size_of::<Slot>() / 8 * 9
-    }
-
-    /// Every message that was received after this time is recognised if it comes again.
-    pub(super) fn known_since(&self) -> u64 {
-        self.known_since
     }
 
     /// Whether the flows show if the reader has had a message. They don't for one from before its flow began here.
@@ -139,14 +129,13 @@ impl ReaderFlows {
         self.has_evicted && self.slots.binary_search_by_key(&record.key(), |slot| slot.last.key()).is_err()
     }
 
-    /// Notes that the reader is current.
-    pub(super) fn handle_current(&mut self) {
-        self.was_current = true;
+    /// See [`Past::handle_doubt`].
+    pub(super) fn handle_doubt(&mut self, cause: Option<Cause>) {
+        self.past.handle_doubt(cause);
     }
 
     /// Notes a gap that came from the feed, so that the same messages are not reported again. None stands for any topic.
-    pub(super) fn handle_gap(&mut self, gap_topic: Option<&Topic>, now: u64) {
-        self.known_since = now;
+    pub(super) fn handle_gap(&mut self, gap_topic: Option<&Topic>) {
         for slot in &mut self.slots {
             if gap_topic.is_none_or(|gap_topic| *gap_topic == slot.last.topic) {
                 slot.follows_gap = true;
@@ -157,7 +146,7 @@ impl ReaderFlows {
     /// Notes a message, and returns how it follows those before it.
     pub(super) fn insert(&mut self, record: &Arc<FlowRecord>, counter: &ByteCounter) -> Novelty {
         self.uses = self.uses.wrapping_add(1);
-        let restarted = Flow::begin(record.message(), self.was_current, record.received_at);
+        let restarted = Flow::begin(record.message(), self.past);
         let slot = match self.slots.binary_search_by_key(&record.key(), |slot| slot.last.key()) {
             Ok(index) => &mut self.slots[index],
             Err(index) => {
@@ -166,14 +155,14 @@ impl ReaderFlows {
             }
         };
         let mut flow = slot.flow();
-        let novelty = flow.advance(restarted, record.message());
+        let novelty = flow.advance(restarted, record.message(), self.past);
         let last = if novelty == Novelty::New {
             Arc::clone(record)
         } else if flow.last == slot.last.number {
             Arc::clone(&slot.last)
         } else {
             // A gap has moved the flow to a message that no feed has had.
-            FlowRecord::new(FlowMessage { number: flow.last, ..slot.last.message() }, flow.delivered_at, counter)
+            FlowRecord::new(FlowMessage { number: flow.last, ..slot.last.message() }, counter)
         };
         *slot = Slot::new(flow, last, self.uses);
         novelty
@@ -200,8 +189,6 @@ impl ReaderFlows {
         let age = |slot: &Slot| uses.wrapping_sub(slot.used_at);
         let mut ages: Vec<u32> = self.slots.iter().map(age).collect();
         let (_, &mut evicted_age, _) = ages.select_nth_unstable(self.capacity);
-        for evicted in self.slots.extract_if(.., |slot| age(slot) >= evicted_age) {
-            self.known_since = self.known_since.max(evicted.last.received_at);
-        }
+        self.slots.retain(|slot| age(slot) < evicted_age);
     }
 }

@@ -11,6 +11,7 @@ use super::doubt::{Doubt, DoubtReporter, GRACE_MS};
 use super::flows::{FlowMessage, Flows, Novelty};
 use super::position::Position;
 use super::reassembly::{InvalidEvent, Message, Reassembly, Received};
+use super::start::Start;
 use super::tables::TableSizes;
 use crate::control::{Follow, LaterOperation, json};
 use crate::counts::Cause;
@@ -21,38 +22,6 @@ use crate::time::{Millis, Time};
 
 /// A daemon that is current has everything that was accepted at least this long ago.
 const CURRENT_MS: u64 = 10_000;
-
-/// Where a subscription begins.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Start {
-    /// With new messages.
-    Now,
-    /// With the messages that were published up to this many milliseconds ago.
-    Since(u64),
-    /// Where an earlier subscription ended.
-    After(Position),
-}
-
-impl Start {
-    /// The position of a subscription that begins at `unix_ms`, until a daemon says more.
-    #[must_use]
-    pub fn position(&self, unix_ms: u64) -> Position {
-        match self {
-            Self::Now => Position::uncounted(unix_ms, None),
-            Self::Since(since_ms) => Position::uncounted(unix_ms.saturating_sub(*since_ms), None),
-            Self::After(position) => position.clone(),
-        }
-    }
-
-    fn watermark(&self, time: Time) -> Watermark {
-        let age_ms = match self {
-            Self::Now => 0,
-            Self::Since(since_ms) => *since_ms,
-            Self::After(position) => time.unix_ms.saturating_sub(position.unix_ms),
-        };
-        Watermark::new(age_ms, time)
-    }
-}
 
 /// What a [`SubscriptionState`] delivers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,6 +74,8 @@ pub struct SubscriptionState {
     topics: Vec<TopicFilter>,
     /// Where it begins. None once a daemon has accepted it.
     start: Option<Start>,
+    /// Whether the gap of [`Start::needs_gap`] is still to be handed out.
+    owes_gap: bool,
     /// The position without its time, which the watermark keeps.
     position: Position,
     max_origins: usize,
@@ -133,7 +104,8 @@ impl SubscriptionState {
             topics,
             position: start.position(time.unix_ms),
             max_origins: TableSizes::DEFAULT.origins,
-            watermark: start.watermark(time),
+            watermark: Watermark::new(start.age_ms(time), time),
+            owes_gap: start.needs_gap(),
             start: Some(start),
             flows: Flows::new(TableSizes::DEFAULT.flows),
             doubt: DoubtReporter::new(time),
@@ -158,7 +130,7 @@ impl SubscriptionState {
         self.handle_disconnected(time);
         // "Now" means the time of the request that a daemon accepts, not that of the first attempt.
         if let Some(start @ (Start::Now | Start::Since(_))) = &self.start {
-            self.watermark = start.watermark(time);
+            self.watermark = Watermark::new(start.age_ms(time), time);
         }
         self.stream = Some(Stream {
             daemon,
@@ -176,7 +148,7 @@ impl SubscriptionState {
         let since_ms = match self.start {
             Some(Start::Now) => None,
             Some(Start::Since(since_ms)) => Some(since_ms),
-            Some(Start::After(_)) | None => Some(self.watermark.since_ms(time)),
+            Some(Start::After(_) | Start::Earlier { .. }) | None => Some(self.watermark.since_ms(time)),
         };
         // The last message names a place only in the log of the process that delivered it. Exact counts don't need it.
         let after = match self.position.last {
@@ -224,6 +196,12 @@ impl SubscriptionState {
 
     /// Hands out the next message or gap, and moves the position past it.
     pub fn poll_event(&mut self, time: Time) -> Option<Event> {
+        let is_accepted = self.start.is_none();
+        if self.owes_gap && is_accepted {
+            self.owes_gap = false;
+            let topic = if let [filter] = &self.topics[..] { filter.topic() } else { None };
+            return Some(Event::Gap { missed: 0, topic });
+        }
         while let Some(received) = self.pending.pop_front() {
             match received {
                 Received::Progress(progress) => self.handle_progress(progress, time),
@@ -425,9 +403,7 @@ impl SubscriptionState {
         let Some(stream) = &mut self.stream else { return };
         stream.is_told_counts |= has_counts;
         stream.is_told_current = progress.doubt.is_none();
-        if stream.is_told_current {
-            self.flows.handle_current();
-        }
+        self.flows.handle_doubt(progress.doubt.map(|(cause, _)| cause));
         match progress.doubt {
             Some((cause, age_ms)) => self.doubt.set(cause, age_ms.into(), time),
             None if stream.is_stale => self.doubt.set(Cause::Behind, 0, time),
@@ -447,7 +423,7 @@ impl SubscriptionState {
             serial: message.serial,
             is_counted: self.position.counts.is_some(),
         };
-        let novelty = self.flows.insert(in_flow, time.unix_ms);
+        let novelty = self.flows.insert(in_flow);
         if let Novelty::Gap(missed) = novelty {
             let topic = Some(envelope.topic.clone());
             self.position.is_exact = false;

@@ -12,7 +12,7 @@ use overlay_client::{
 use overlay_protocol::counts::Cause;
 use overlay_protocol::feeds::{self, ReplayTurn, SharedBuffer, Topics};
 use overlay_protocol::subscriber::{self, Doubt, JoinPoint, Position, Start, TableSizes};
-use overlay_protocol::time::Millis;
+use overlay_protocol::time::{Millis, Time};
 use overlay_service::budget::{Budget, Priority};
 use overlay_sync::CountedBytes;
 use overlay_transport::backoff::Backoff;
@@ -190,8 +190,14 @@ impl Feed {
         let state = Arc::new(State { buffer: Mutex::new(buffer), demand: Notify::new(), admission });
         let replay_from = (!is_live).then(|| position.clone());
         let in_doubt_since = doubt.since_unix_ms;
-        let receiver =
-            Receiver { state: Arc::clone(&state), sessions: Arc::clone(sessions), start, position, in_doubt_since };
+        let receiver = Receiver {
+            state: Arc::clone(&state),
+            sessions: Arc::clone(sessions),
+            start,
+            opened_at: time,
+            position,
+            in_doubt_since,
+        };
         let mut task = JoinSet::new();
         task.spawn(receiver.run(client, topics.iter().cloned().collect(), permit));
         Ok((Self { topics, replay_from, state, _task: task, _memory: sessions.budget.count(FEED_BYTES) }, point))
@@ -236,6 +242,7 @@ struct Receiver {
     state: Arc<State>,
     sessions: Arc<Sessions>,
     start: Start,
+    opened_at: Time,
     /// The position of the feed until a daemon accepts it.
     position: Position,
     /// Since when its first reader is not current, in milliseconds since 1970.
@@ -271,7 +278,7 @@ impl Receiver {
         let end = match self.subscribe(&client, topics, receive_buffer).await {
             Ok(subscription) => {
                 if self.start == Start::Now {
-                    self.state.buffer().events.handle_start(self.sessions.clock.unix_ms());
+                    self.state.buffer().handle_start(self.sessions.clock.time());
                 }
                 self.advance(None, &subscription);
                 self.state.admission.send_replace(Admission::Accepted);
@@ -309,11 +316,9 @@ impl Receiver {
         let mut backoff = Backoff::new(Duration::from_millis(50), MAX_RETRY_DELAY);
         loop {
             let start = match self.start {
-                // Once the application may have its answer, the start must not move any more.
-                Start::Since(_) if *self.state.admission.borrow() != Admission::Unanswered => {
-                    Start::After(self.position.clone())
-                }
-                _ => self.start.clone(),
+                // Only once the application may have its answer, the start must not move any more.
+                Start::Since(_) if *self.state.admission.borrow() == Admission::Unanswered => self.start.clone(),
+                _ => self.start.postponed(self.opened_at, self.sessions.clock.time()),
             };
             let error = match client.follow_with_buffer(topics.clone(), start, receive_buffer).await {
                 Ok(subscription) => return Ok(subscription),
@@ -421,7 +426,7 @@ impl Receiver {
             Event::Message(message) => Some(self.render(&message, subscription, renderer)),
             Event::Gap { missed, topic } => Some(Item::Gap { missed, topic }),
             Event::Disconnected(_) | Event::Resumed => {
-                self.state.buffer().events.handle_resumption(self.sessions.clock.unix_ms());
+                self.state.buffer().handle_resumption(self.sessions.clock.time());
                 None
             }
         }

@@ -95,3 +95,27 @@ fn a_message_that_is_evicted_before_an_earlier_one_is_reported_to_an_application
     assert_got_with_gap(&mut world, [away], 0);
     world.finish();
 }
+
+#[test]
+fn a_message_that_the_history_evicts_from_a_starting_daemon_is_reported() {
+    let mut world = mesh(3, Gaps::Allowed);
+    world.configs[2].gossip.dedupe_entries = SHORT_LOG;
+    let mut world = started(world);
+    let publisher = world.add_publisher("news", At::Only(2), None);
+    world.publish(publisher, 1, SMALL);
+    let bulk = world.add_publisher("bulk", At::Only(0), None);
+    world.publish(bulk, MANY, SMALL);
+    world.run(20_000);
+    world.stop(2);
+    // The new process logs the second message right after the first, and so before the rest of the history.
+    slow_down(&mut world, &[0, 1], &[2], 20);
+    world.start(2);
+    world.publish(publisher, 1, SMALL);
+    assert!(is_starting(&world, 2));
+    world.run_until("its start is over", |world| !is_starting(world, 2));
+    world.heal();
+    let process = world.add_library_process(At::Only(2));
+    let reader = world.add_application_since(process, NEWS, Some(15_000));
+    assert_eq!(world.finish().reported, 1);
+    assert_got_with_gap(&mut world, [reader], 0);
+}

@@ -4,6 +4,7 @@
 //! asserts that it came about.
 
 mod adoption;
+mod clocks;
 mod eviction;
 mod feeds;
 mod growth;

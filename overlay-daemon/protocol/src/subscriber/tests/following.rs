@@ -171,14 +171,37 @@ fn each_message_comes_once_or_is_reported_once() {
 }
 
 #[test]
+fn without_counts_an_earlier_message_is_a_gap_if_a_cut_may_have_held_it_up() {
+    let records = [progress(Some(Cause::Partition), Reached::Unchanged), message(5), message(4), message(6)];
+    assert_eq!(send(&mut uncounted(Start::Now), &records, 0), "5 gap0 6");
+}
+
+#[test]
+fn only_a_saved_time_begins_with_a_gap() {
+    for (start, expected) in [
+        (Start::After(Position::uncounted(EPOCH, None)), "gap0 1"),
+        (Start::After(Position::uncounted(EPOCH + 60_000, last_message(1))), "gap0 1"),
+        (Start::After(exact_position(&[(1, 5)])), "1"),
+        (Start::Since(60_000), "1"),
+        (Start::Earlier { age_ms: 60_000, last: None }, "1"),
+    ] {
+        let mut subscription = new(start);
+        // The first session ends before the application has read anything.
+        for ms in [0, 100] {
+            connect(&mut subscription, DAEMON, &progress(Some(Cause::Behind), Reached::Unchanged), ms);
+        }
+        assert_eq!(send(&mut subscription, &[message(1)], 100), expected);
+    }
+}
+
+#[test]
 fn the_least_recent_flow_is_evicted() {
     let mut flows = Flows::new(2);
-    let mut insert = |publisher, now| {
+    let insert = |publisher| {
         let publisher = PublisherId([publisher; 16]);
-        flows
-            .insert(FlowMessage { publisher, topic: &news(), number: 1, skips: 0, serial: None, is_counted: true }, now)
+        flows.insert(FlowMessage { publisher, topic: &news(), number: 1, skips: 0, serial: None, is_counted: true })
     };
-    let novelties = [insert(1, 10), insert(2, 20), insert(1, 30), insert(3, 40), insert(1, 50)];
+    let novelties = [1, 2, 1, 3, 1].map(insert);
     assert_eq!(novelties, [Novelty::New, Novelty::New, Novelty::Repeated, Novelty::New, Novelty::Repeated]);
     assert_eq!(flows.bytes(), 2 * 180);
 }

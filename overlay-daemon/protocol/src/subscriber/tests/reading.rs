@@ -191,8 +191,7 @@ fn a_reader_moves_where_it_would_resume_unless_that_makes_it_stale() {
         replay.advance(None, own, own_doubt, EPOCH);
         live.advance(None, exact_after(3, &[(1, 2), (2, 1)]), live_doubt, EPOCH);
         let mut reader = Reader::new(replay.seek_head(), MAX_FLOWS, EPOCH);
-        let is_quiet = true;
-        let has_moved = reader.move_to(&live, |_| true, is_quiet);
+        let has_moved = reader.move_to(&live, |_| true);
         let read = if has_moved { Some(read_all(&mut reader, &live)) } else { None };
         assert_eq!(read.as_deref(), expected);
     }
@@ -218,11 +217,9 @@ fn a_position_without_counts_is_found_only_if_nothing_after_it_is_missing() {
             expected
         );
     }
-    let own = Buffer::<()>::new(Position::uncounted(EPOCH + 4, None), PARTITION, 1_024);
+    let own = Buffer::<()>::new(Position::uncounted(EPOCH + 4, last_message(4)), PARTITION, 1_024);
     let mut reader = Reader::new(own.seek_head(), MAX_FLOWS, EPOCH);
-    for is_quiet in [false, true] {
-        assert_eq!(reader.move_to(&buffer, |_| true, is_quiet), is_quiet);
-    }
+    assert!(!reader.move_to(&buffer, |_| true), "its time is from a wall clock");
     buffer.handle_resumption(EPOCH + 200);
     assert!(buffer.seek(&after(3), |_| true).is_none());
 }
@@ -266,19 +263,15 @@ fn a_feed_has_nothing_from_before_its_start() {
 }
 
 #[test]
-fn a_reader_without_counts_moves_by_time_only_if_another_daemon_has_delivered_its_message() {
-    let at = |ms, daemon, name| Position::uncounted(EPOCH + ms, Some((Incarnation(daemon), MessageId([name; 32]))));
-    for (daemon, name, moves) in [(2, 1, true), (2, 7, false), (1, 1, false)] {
-        let mut live = Buffer::new(Position::uncounted(EPOCH, None), PARTITION, 1 << 20);
-        push(&mut live, 1, None, at(0, daemon, name));
-        live.handle_resumption(EPOCH + 100);
-        let own: Buffer<()> = Buffer::new(at(50, 1, 1), PARTITION, 1 << 20);
-        assert_eq!(
-            Reader::new(own.seek_head(), MAX_FLOWS, EPOCH).move_to(&live, |_| true, false),
-            moves,
-            "{daemon} {name}"
-        );
-    }
+fn a_reader_that_owes_a_gap_is_behind_and_keeps_its_position_until_it_has_handed_that_out() {
+    let saved = Position::uncounted(EPOCH, None);
+    let buffer = feed(&[(1, 0)]);
+    let mut reader = Reader::new(buffer.seek_by_time(&saved).unwrap(), MAX_FLOWS, EPOCH);
+    reader.begin_with_gap(EPOCH);
+    reader.settle(&buffer, |_| true);
+    assert_eq!(reader.position(), saved);
+    assert!(reader.doubt().is_some());
+    assert_eq!(read_all(&mut reader, &buffer), "gap current");
 }
 
 #[test]
@@ -321,10 +314,10 @@ fn a_reader_stays_out_of_a_feed_in_which_it_could_not_skip_what_it_has_had() {
 
         let mut own = feed(&[(1, 3)]);
         let mut reader = Reader::new(own.seek_head(), MAX_FLOWS, EPOCH);
-        assert!(!reader.move_to(&live, |_| true, false));
+        assert!(!reader.move_to(&live, |_| true));
         push(&mut own, 1, None, after_both);
         assert_eq!(read_all(&mut reader, &own), "1");
-        assert!(reader.move_to(&live, |_| true, false), "it recognises what it has read itself");
+        assert!(reader.move_to(&live, |_| true), "it recognises what it has read itself");
         assert_eq!(read_all(&mut reader, &live), "");
     }
 }
@@ -408,7 +401,7 @@ fn the_live_feed_need_not_know_a_daemon_that_serves_the_reader_and_has_accepted_
         own.set_daemon(daemon.map(Incarnation));
         own.advance(None, exact_position(pairs), None, EPOCH);
         let mut reader = Reader::new(own.seek_head(), MAX_FLOWS, EPOCH);
-        assert_eq!(reader.move_to(&busy_feed(), |_| true, false), moves, "{case}");
+        assert_eq!(reader.move_to(&busy_feed(), |_| true), moves, "{case}");
     }
 }
 

@@ -11,9 +11,9 @@ fn in_flow(publisher: u8, topic: &Topic, number: u64) -> FlowMessage<'_> {
     FlowMessage { publisher: PublisherId([publisher; 16]), topic, number, skips: 0, serial: None, is_counted: true }
 }
 
-fn insert(flows: &mut ReaderFlows, message: FlowMessage<'_>, now: u64) -> Novelty {
+fn insert(flows: &mut ReaderFlows, message: FlowMessage<'_>) -> Novelty {
     let counter = ByteCounter::default();
-    flows.insert(&FlowRecord::new(message, now, &counter), &counter)
+    flows.insert(&FlowRecord::new(message, &counter), &counter)
 }
 
 proptest! {
@@ -23,21 +23,22 @@ proptest! {
     ) {
         let topic = news();
         let mut subscription = Flows::new(3);
-        let mut reader = ReaderFlows::new(3, 0);
+        let mut reader = ReaderFlows::new(3);
         for (action, publisher, number, origin, is_counted) in steps {
             match action {
                 0 => {
-                    subscription.handle_current();
-                    reader.handle_current();
+                    let cause = is_counted.then_some(Cause::Partition);
+                    subscription.handle_doubt(cause);
+                    reader.handle_doubt(cause);
                 }
                 1 => {
                     subscription.handle_gap(None);
-                    reader.handle_gap(None, 0);
+                    reader.handle_gap(None);
                 }
                 _ => {
                     let serial = origin.map(|origin| serial(origin, number));
                     let message = FlowMessage { serial, is_counted, ..in_flow(publisher, &topic, number) };
-                    prop_assert_eq!(insert(&mut reader, message, 0), subscription.insert(message, 0));
+                    prop_assert_eq!(insert(&mut reader, message), subscription.insert(message));
                 }
             }
         }
@@ -45,27 +46,27 @@ proptest! {
 }
 
 #[test]
-fn a_reader_keeps_the_flows_that_it_used_last_and_knows_since_when() {
+fn a_reader_keeps_the_flows_that_it_used_last() {
     let topic = news();
-    let mut flows = ReaderFlows::new(10, 0);
+    let mut flows = ReaderFlows::new(10);
     for publisher in 1..=98 {
-        assert_eq!(insert(&mut flows, in_flow(publisher, &topic, 1), publisher.into()), Novelty::New);
-        insert(&mut flows, in_flow(1, &topic, 1), publisher.into());
+        assert_eq!(insert(&mut flows, in_flow(publisher, &topic, 1)), Novelty::New);
+        insert(&mut flows, in_flow(1, &topic, 1));
     }
-    assert_eq!(flows.known_since(), 89);
     for publisher in (90..=98).chain([1]) {
-        assert_eq!(insert(&mut flows, in_flow(publisher, &topic, 1), 100), Novelty::Repeated);
+        assert_eq!(insert(&mut flows, in_flow(publisher, &topic, 1)), Novelty::Repeated);
     }
+    assert_eq!(insert(&mut flows, in_flow(89, &topic, 1)), Novelty::New);
 }
 
 #[test]
 fn a_long_flow_neither_repeats_a_message_nor_hides_a_gap() {
     let topic = news();
-    let mut flows = ReaderFlows::new(1, 0);
+    let mut flows = ReaderFlows::new(1);
     for number in 10..=100_000 {
-        assert_eq!(insert(&mut flows, in_flow(1, &topic, number), 0), Novelty::New);
+        assert_eq!(insert(&mut flows, in_flow(1, &topic, number)), Novelty::New);
     }
-    let novelties = [50_000, 9, 9, 10, 100_001].map(|number| insert(&mut flows, in_flow(1, &topic, number), 0));
+    let novelties = [50_000, 9, 9, 10, 100_001].map(|number| insert(&mut flows, in_flow(1, &topic, number)));
     assert_eq!(novelties, [Novelty::Repeated, Novelty::Gap(0), Novelty::Repeated, Novelty::Repeated, Novelty::New]);
 }
 

@@ -46,7 +46,12 @@ impl Watcher {
                 self.values.watch(self.keys.clone()).await?
             }
         };
-        let event = match watch.next().await? {
+        let mut change = watch.next().await?;
+        // Files outlast a loss of the mesh's data, which their users learn of by the next state.
+        while watch.was_loss() {
+            change = watch.next().await?;
+        }
+        let event = match change {
             Change::Removed(key) if watch.was_expiry() => Event::Expired(key),
             change => Event::Change(change),
         };

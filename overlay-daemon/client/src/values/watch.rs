@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use overlay_protocol::identity::TopicFilter;
 use overlay_protocol::time::Time;
 use overlay_protocol::values::{self, Answer, Kind, Mirror, ReadError, Reader};
 use tokio::sync::{Notify, watch};
@@ -31,14 +32,15 @@ pub struct Watch {
     batch: VecDeque<values::Change>,
     /// The memory limit of all mirrors, for the error that names it.
     max_bytes: u64,
-    was_expiry: bool,
+    /// The kind of the entry that [`Self::next`] has last returned.
+    last_kind: Option<Kind>,
 }
 
 impl Watch {
     pub(super) fn new(opened: OpenedReader, max_bytes: u64) -> Self {
         let OpenedReader { feed, reader, changed } = opened;
         let status = feed.signals.status.subscribe();
-        Self { feed, status, mirror_changed: changed, reader, batch: VecDeque::new(), max_bytes, was_expiry: false }
+        Self { feed, status, mirror_changed: changed, reader, batch: VecDeque::new(), max_bytes, last_kind: None }
     }
 
     /// Waits for the next change. Cancel safe.
@@ -48,7 +50,7 @@ impl Watch {
     pub async fn next(&mut self) -> Result<Change, ValueError> {
         loop {
             if let Some(change) = self.batch.pop_front() {
-                self.was_expiry = matches!(&change, values::Change::Entry(entry) if entry.kind() == Kind::Expired);
+                self.last_kind = if let values::Change::Entry(entry) = &change { Some(entry.kind()) } else { None };
                 return Ok(public_change(change));
             }
             self.batch = self.next_batch().await?.into();
@@ -59,7 +61,21 @@ impl Watch {
     #[doc(hidden)]
     #[must_use]
     pub fn was_expiry(&self) -> bool {
-        self.was_expiry
+        self.last_kind == Some(Kind::Expired)
+    }
+
+    /// Whether the last change of [`Self::next`] has removed a key because the mesh has lost it. Any version may change this.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn was_loss(&self) -> bool {
+        self.last_kind == Some(Kind::Forgotten)
+    }
+
+    /// What it watches. Any version may change this.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn keys(&self) -> &[TopicFilter] {
+        self.reader.keys()
     }
 
     /// Checks that the watched keys have a source. A source calls this before it waits for its keys to become unknown.

@@ -35,8 +35,8 @@ impl Encoder {
             Change::Entry(entry) => {
                 to.extend_from_slice(match entry.kind() {
                     Kind::Bytes | Kind::Object => br#"{"type":"set","#,
-                    Kind::Deleted => br#"{"type":"delete","#,
-                    Kind::Expired | Kind::Forgotten => br#"{"type":"expire","#,
+                    Kind::Deleted | Kind::Forgotten => br#"{"type":"delete","#,
+                    Kind::Expired => br#"{"type":"expire","#,
                 });
                 self.members(entry, true, to);
             }

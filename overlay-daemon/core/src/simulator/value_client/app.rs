@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use overlay_protocol::identity::TopicFilter;
 use overlay_protocol::time::Time;
-use overlay_protocol::values::{Change, Entry, Mirror, MirrorId, Reader, State, View};
+use overlay_protocol::values::{Change, Entry, Kind, Mirror, MirrorId, Reader, State, View};
 
 use super::job::{Event, Observation};
 use crate::simulator::clock::Clock;
@@ -77,11 +77,15 @@ impl App {
         }
     }
 
-    /// Keeps a delivered entry. It may not repeat a version, or be older than a value that was delivered before.
+    /// Keeps a delivered entry. It may not be older than a value that was delivered before, and may repeat a version only
+    /// after the mesh had lost that.
     fn hold(&mut self, entry: Entry, network: &Network) {
         if let Some(before) = self.held.get(entry.key()) {
-            let follows_tombstone = before.is_tombstone() && entry.version() != before.version();
-            assert!(entry.supersedes(before) || follows_tombstone, "{}: {entry:?} came after {before:?}", network.now);
+            let is_removed = before.is_tombstone() && before.kind() != Kind::Forgotten;
+            let follows_tombstone = is_removed && entry.version() != before.version();
+            let follows_loss = before.kind() == Kind::Forgotten && entry.version() >= before.version();
+            let is_in_order = entry.supersedes(before) || follows_loss || follows_tombstone;
+            assert!(is_in_order, "{}: {entry:?} came after {before:?}", network.now);
         }
         self.held.insert(entry.key().to_owned(), entry);
     }

@@ -209,7 +209,7 @@ fn a_key_that_returns_after_a_long_separation_makes_its_source_unknown() {
 }
 
 #[test]
-fn a_mesh_that_has_forgotten_says_so_and_its_watchers_keep_what_they_have() {
+fn a_mesh_that_has_forgotten_says_so_and_its_watchers_keep_only_what_has_a_source() {
     let mut scene = Scene::mesh(3);
     let source = scene.watcher(REVOKED, 0);
     let flags = scene.watcher("flags/*", 1);
@@ -221,8 +221,10 @@ fn a_mesh_that_has_forgotten_says_so_and_its_watchers_keep_what_they_have() {
     let before = since(&scene);
     scene.restart_all();
     scene.until("both are told", |scene| unknown(scene, source).is_some() && since(scene) > before);
+    scene.until("the watch without a source is synced", |scene| scene.client(flags).is_synced());
+    assert!(scene.client(flags).values().is_empty());
     scene.pass(60_000);
-    assert_eq!([source, flags].map(|host| scene.client(host).values().len()), [5, 1]);
+    assert_eq!([source, flags].map(|host| scene.client(host).values().len()), [5, 0]);
     // The source has dropped a key meanwhile.
     scene.fill(source, 0..4);
     scene.until("it is synced", |scene| scene.client(source).is_synced());

@@ -241,9 +241,12 @@ impl History {
         allowed_losses: &AllowedLosses,
     ) {
         let mut keys: Vec<String> = contents.keys().cloned().collect();
+        let latest_state = state.clone().or_else(|| self.watchers[&host].state.clone());
         for (key, content) in contents {
             if content.is_none() {
-                let is_explained = self.possible_writes(&key).any(|write| self.explains(write, &key, None));
+                let is_deleted = self.possible_writes(&key).any(|write| self.explains(write, &key, None));
+                let is_explained =
+                    is_deleted || latest_state.as_ref().is_some_and(|state| self.may_be_lost(&key, state));
                 assert!(is_explained, "{}: watcher {host} is told to drop {key}, which nobody has deleted", self.now);
             }
             let held = &mut self.watchers.get_mut(&host).unwrap().contents;
@@ -259,6 +262,13 @@ impl History {
             keys = self.by_key.keys().cloned().collect();
         }
         self.judge_watcher(host, &keys);
+    }
+
+    /// Whether a key has no source, and a state says that the mesh may have lost one of its writes.
+    fn may_be_lost(&self, key: &str, state: &State) -> bool {
+        let is_unremembered =
+            |write: &RecordedWrite| write.listed.contains_key(key) && !self.claims_to_remember(state, write);
+        !is_within(key, REVOKED) && self.possible_writes(key).any(is_unremembered)
     }
 
     /// Checks that a fault explains the time since which the mesh says that it remembers.

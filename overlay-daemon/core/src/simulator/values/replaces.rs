@@ -78,14 +78,14 @@ fn a_replace_fails_if_the_mesh_has_forgotten_since_its_source_began_to_read() {
 }
 
 #[test]
-fn an_open_watcher_drops_a_forgotten_key_that_a_replace_leaves_out_even_without_a_source() {
+fn an_open_watcher_gets_back_only_those_lost_keys_that_a_replace_has() {
     let mut scene = Scene::mesh(3);
     let [source, watcher] = scene.watchers("flags/*", [0, 1]);
     scene.accept(source, Job::write(drafts("flags/", 0..3)));
     scene.pass(1_000);
     scene.restart_all();
     scene.pass(20_000);
-    assert_eq!(keys(&scene, watcher).len(), 3);
+    assert!(keys(&scene, watcher).is_empty());
     scene.accept(source, Job::replace(drafts("flags/", 0..2), "flags/*"));
     assert_eq!(keys(&scene, source), ["flags/0", "flags/1"]);
     scene.pass(PAST_PROMISE_MS);

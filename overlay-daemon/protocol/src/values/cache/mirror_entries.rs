@@ -2,8 +2,9 @@
 //!
 //! Suppose that a client reconnects, and its new daemon does not send the key `a`. The key may have been deleted while
 //! the client was away, it may still be on its way to that daemon, or the mesh may have lost it. Only the first
-//! case is a deletion, and the daemon's standing tells the three apart. A lost value stays for the open watches
-//! that have it, and is *hidden* from everybody else.
+//! case is a deletion, and the daemon's standing tells the three apart. A lost value is *hidden* from reads and new
+//! watches. If its key has a source, open watches keep it while they wait for that source. Otherwise it is *dropped*:
+//! they are told to remove it, so that all current watches agree.
 //!
 //! Absence is found in three steps:
 //!
@@ -27,8 +28,10 @@ pub(crate) struct MirrorEntries {
     /// Those absent entries that came from another session, such as the client's own write, after this daemon had begun
     /// to send their keys. They may just not have reached this daemon yet: see `explain_absence`.
     learnt_elsewhere: Store,
-    /// The values that the mesh has lost, and that are kept only for open watches.
+    /// The watched values that the mesh has lost. They stay in `store`, so that no older version can take their place.
     hidden: Store,
+    /// The hidden values that open watches must remove.
+    dropped: Store,
     /// How often a daemon has sent a hidden value after all. A reader that has skipped hidden values looks at them
     /// again when this number changes.
     revivals: u64,
@@ -65,6 +68,10 @@ impl MirrorEntries {
         self.hidden.contains(entry)
     }
 
+    pub(crate) fn is_dropped(&self, entry: &Entry) -> bool {
+        self.dropped.contains(entry)
+    }
+
     fn is_purged(&self, entry: &Entry) -> bool {
         !entry.may_have_value() && entry.stamp().at_ms <= self.purged_ms
     }
@@ -86,6 +93,7 @@ impl MirrorEntries {
     fn handle_change(&mut self, entry: &Entry, interests: &mut Interests) {
         self.learnt_elsewhere.remove(entry.key_bytes());
         self.hidden.remove(entry.key_bytes());
+        self.dropped.remove(entry.key_bytes());
         self.lost.remove(entry.key_bytes());
         if let Some(until_ms) = entry.lost_until_ms() {
             self.lost.insert(entry.clone());
@@ -130,6 +138,7 @@ impl MirrorEntries {
         let was_hidden = self.hidden.remove(key).is_some();
         if was_hidden {
             // An earlier daemon lacked the key, and this one has it. For example, a partition has ended.
+            self.dropped.remove(key);
             self.revivals += 1;
             interests.wake(entry.key());
         }
@@ -189,9 +198,14 @@ impl MirrorEntries {
     }
 
     fn remove(&mut self, key: &[u8]) {
-        for store in
-            [&mut self.store, &mut self.absent_at_daemon, &mut self.learnt_elsewhere, &mut self.hidden, &mut self.lost]
-        {
+        for store in [
+            &mut self.store,
+            &mut self.absent_at_daemon,
+            &mut self.learnt_elsewhere,
+            &mut self.hidden,
+            &mut self.dropped,
+            &mut self.lost,
+        ] {
             store.remove(key);
         }
     }
@@ -205,7 +219,7 @@ impl MirrorEntries {
     /// Decides about the entries that the daemon lacks. Call it only when the daemon has nothing more to send.
     pub(crate) fn review(&mut self, standing: &Standing, unix_ms: u64, interests: &mut Interests) {
         if self.next_review_ms <= unix_ms {
-            self.review_lost(unix_ms, interests);
+            self.review_lost(standing, unix_ms, interests);
             // For an interest that is not loaded, the daemon may not have been asked yet, so its silence means nothing.
             let absent = self.absent_at_daemon.iter().filter(|entry| interests.is_loaded(entry.key()));
             let absent: Vec<Entry> = absent.cloned().collect();
@@ -241,15 +255,17 @@ impl MirrorEntries {
 
     /// Takes the tombstones out of `lost` that have expired or that the daemon lacks. Their keys are then no longer
     /// unknown.
-    fn review_lost(&mut self, unix_ms: u64, interests: &mut Interests) {
-        let has_ended = |entry: &&Entry| {
-            let has_expired = entry.lost_until_ms().is_none_or(|until_ms| until_ms <= unix_ms);
-            has_expired || self.absent_at_daemon.contains_key(entry.key_bytes())
-        };
+    fn review_lost(&mut self, standing: &Standing, unix_ms: u64, interests: &mut Interests) {
+        let has_expired = |entry: &Entry| entry.lost_until_ms().is_none_or(|until_ms| until_ms <= unix_ms);
+        let has_ended = |entry: &&Entry| has_expired(entry) || self.absent_at_daemon.contains_key(entry.key_bytes());
         let ended: Vec<Entry> = self.lost.iter().filter(has_ended).cloned().collect();
         for entry in ended {
             self.lost.remove(entry.key_bytes());
             interests.wake(entry.key());
+            // Open watches still have the value, and no daemon will say that its lifetime is over.
+            if has_expired(&entry) && standing.source_of(&entry).is_none() {
+                self.end(entry.ended(Kind::Expired, unix_ms), interests);
+            }
         }
     }
 
@@ -265,8 +281,21 @@ impl MirrorEntries {
             Absence::MayStillCome => {}
             Absence::Forgotten if interests.is_watched(entry.key()) => {
                 self.hidden.merge(entry);
+                // A full daemon may lack a key that the mesh still has.
+                if standing.source_of(entry).is_none() && !standing.is_full {
+                    self.drop_from_watches(entry, interests);
+                }
             }
             Absence::Forgotten => self.remove(key),
+        }
+    }
+
+    /// Moves a hidden value to the end of the store, where each reader comes to it again, and removes its key.
+    fn drop_from_watches(&mut self, entry: &Entry, interests: &mut Interests) {
+        let is_new = self.dropped.merge(entry);
+        if is_new {
+            self.store.insert(entry.clone());
+            interests.wake(entry.key());
         }
     }
 
@@ -311,6 +340,6 @@ enum Absence {
     Deleted,
     /// The entry may not have reached the daemon yet. The mirror keeps it.
     MayStillCome,
-    /// The mesh has lost the entry. The mirror hides it if it is watched, and otherwise drops it without a tombstone.
+    /// The mesh has lost the entry. The mirror hides it if it is watched, and otherwise removes it without a tombstone.
     Forgotten,
 }

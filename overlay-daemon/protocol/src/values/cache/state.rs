@@ -64,7 +64,7 @@ impl From<&Standing> for State {
 /// One event of a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A key's value, or the tombstone that says that the key is deleted.
+    /// A key's value, or the tombstone that says that the key is deleted, has expired, or is lost for good.
     Entry(Entry),
     /// The state after all changes so far.
     State(State),

@@ -126,6 +126,11 @@ impl Standing {
         self.prefixes().next().is_some()
     }
 
+    /// The source of an entry's key, if it has one.
+    pub(crate) fn source_of(&self, entry: &Entry) -> Option<&SourceState> {
+        self.prefixes().find(|source| entry.matches(&source.keys))
+    }
+
     /// The part that concerns a client that asks for these keys. `lost` has the keys whose content is lost.
     pub fn for_client(&self, keys: &[TopicFilter], lost: &Store, version: ClientVersion) -> Self {
         let mut sources = Vec::new();
@@ -156,7 +161,7 @@ impl Standing {
         if self.doubt.is_some() || self.is_full {
             return false;
         }
-        let Some(source) = self.prefixes().find(|source| entry.matches(&source.keys)) else {
+        let Some(source) = self.source_of(entry) else {
             // The key has no source. If the entry is neither lost nor on its way, its tombstone was purged.
             return self.remembers(entry) && !self.may_be_on_its_way(entry);
         };

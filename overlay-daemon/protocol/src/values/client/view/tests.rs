@@ -106,7 +106,7 @@ fn a_read_is_not_older_than_an_earlier_list() {
 }
 
 #[test]
-fn a_forgotten_value_is_hidden_from_all_but_open_watches_until_a_daemon_has_it_again() {
+fn a_lost_value_without_a_source_is_absent_for_all_until_a_daemon_has_it_again() {
     let mut view = View::default();
     let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
     let mut early_watch = watch(&mut view, id, &["*"], &[value("a", 2_000)]);
@@ -118,14 +118,35 @@ fn a_forgotten_value_is_hidden_from_all_but_open_watches_until_a_daemon_has_it_a
     view.handle_update(id, forgetful(&[]), TIME).unwrap();
     view.mirror(id).unwrap().handle_start(Some(Incarnation(3)), Mode::Fixed, TIME.now);
     let mut late_watch = view.open(id, filters(&["a"]), TIME.now).unwrap();
-    assert_eq!(take_entries(&mut view, id, &mut late_watch), []);
+    let removal = [Change::Entry(value("a", 2_000).ended(Kind::Forgotten, NEVER))];
+    for watch in [&mut early_watch, &mut late_watch] {
+        assert_eq!(take_entries(&mut view, id, watch), removal);
+    }
     assert_eq!(view.mirror(id).unwrap().list(&filters(&["*"]), TIME).unwrap().values, []);
     assert_eq!(get(&mut view, id, "a"), Some(vec![]));
     assert_eq!(read_a(&mut view, &forgetful(&[])), []);
 
-    view.handle_update(id, update(&[value("a", 2_000)]), TIME).unwrap();
-    assert_eq!(take_entries(&mut view, id, &mut late_watch), [Change::Entry(value("a", 2_000))]);
-    assert_eq!(take_entries(&mut view, id, &mut early_watch), []);
+    // A daemon returns that has only an older version.
+    view.handle_update(id, update(&[value("a", 1_500)]), TIME).unwrap();
+    for watch in [&mut early_watch, &mut late_watch] {
+        assert_eq!(take_entries(&mut view, id, watch), [Change::Entry(value("a", 2_000))]);
+    }
+}
+
+#[test]
+fn a_value_whose_content_is_lost_leaves_open_watches_when_its_lifetime_ends() {
+    let mut view = View::default();
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+    let large = value("a", 2_000);
+    let large = large.stamped(Stamp { at_ms: TIME.unix_ms + 1_000, ..large.stamp() });
+    let mut watch = watch(&mut view, id, &["*"], std::slice::from_ref(&large));
+    assert_eq!(take_entries(&mut view, id, &mut watch).len(), 1);
+    view.handle_update(id, update(&[large.lost(TIME.unix_ms)]), TIME).unwrap();
+    assert_eq!(take_entries(&mut view, id, &mut watch), []);
+
+    let later = Time { now: TIME.now.after(1_000), unix_ms: TIME.unix_ms + 1_000 };
+    view.handle_update(id, update(&[]), later).unwrap();
+    assert_eq!(take_entries(&mut view, id, &mut watch), [Change::Entry(large.ended(Kind::Expired, later.unix_ms))]);
 }
 
 #[test]

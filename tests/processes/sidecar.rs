@@ -28,6 +28,7 @@ mod large_values;
 mod memory;
 mod metrics;
 mod objects;
+mod permissions;
 mod proxies;
 mod publishing;
 mod requests;

@@ -22,7 +22,7 @@ use crate::api::{
 
 /// The name by which the chart's PodMonitor finds the port.
 const METRICS_PORT: &str = "overlay-metrics";
-/// Volume with the sidecar's certificate and key.
+/// Volume with the sidecar's certificate and key. It has the token too, so that the sidecar learns of withdrawn permissions.
 const TLS_VOLUME: &str = "overlay-sidecar-tls";
 /// Volume with the application's token.
 const TOKEN_VOLUME: &str = "overlay-sidecar-token";
@@ -91,7 +91,7 @@ fn for_users(
     image_pull_secrets: Vec<LocalObjectReference>,
     env: Vec<EnvVar>,
 ) -> Result<SidecarStatus, serde_json::Error> {
-    let tls = [layout::TLS_CERTIFICATE, layout::TLS_KEY, layout::TLS_CA];
+    let tls = [layout::TLS_CERTIFICATE, layout::TLS_KEY, layout::TLS_CA, layout::SOCKET_TOKEN];
     let volumes = |user| vec![volume(user, TLS_VOLUME, &tls), volume(user, TOKEN_VOLUME, &[layout::SOCKET_TOKEN])];
     let others = container.env.take().unwrap_or_default();
     let settings = |form: Option<OctetStream>| -> Vec<EnvVar> {
@@ -287,7 +287,7 @@ mod tests {
             let items = volume.secret.as_ref().unwrap().items.as_ref().unwrap();
             items.iter().map(|item| item.key.clone()).collect()
         };
-        assert_eq!(files(&status.volumes[0]), ["tls.crt", "tls.key", "ca.crt"]);
+        assert_eq!(files(&status.volumes[0]), ["tls.crt", "tls.key", "ca.crt", "token"]);
         assert_eq!(files(&status.volumes[1]), ["token"]);
         assert_eq!(status.volume_mounts[0].name, status.volumes[1].name);
         assert_eq!(status.env[0].value.as_deref(), Some("http://127.0.0.1:9999"));

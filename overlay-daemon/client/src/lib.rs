@@ -45,6 +45,7 @@ mod timeouts;
 mod retry;
 mod error;
 mod token;
+mod withdrawal;
 mod elapsed;
 mod doubt;
 #[doc(hidden)]

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures::future::{OptionFuture, join};
-use overlay_client::Client;
+use overlay_client::{Client, TokenFile};
 use overlay_service::budget::{Allocator, Budget};
 use overlay_service::http::{self, Limits, WhenFull};
 use overlay_service::signals::{Signals, TERMINATION};
@@ -42,6 +42,7 @@ mod problem;
 mod memory;
 mod outbox;
 mod authorization;
+mod pod_token;
 mod bodies;
 mod digest;
 mod event;
@@ -73,6 +74,7 @@ pub use event::OctetStream;
 use feed::Feeds;
 use idempotency::Idempotency;
 use metrics::Metrics;
+use pod_token::PodToken;
 use readiness::Readiness;
 use subscriptions::Subscriptions;
 
@@ -113,6 +115,8 @@ pub struct Options {
     pub allocator: Allocator,
     /// The files whose expiry the metrics show. None on a Unix socket.
     pub credentials: Option<CredentialFiles>,
+    /// The file from which the applications take their token. Their streams end when it loses a permission.
+    pub pod_token: Option<TokenFile>,
 }
 
 /// What all requests share.
@@ -131,6 +135,7 @@ struct Sidecar {
     idempotency: Arc<Idempotency>,
     feeds: Arc<Feeds>,
     subscriptions: Subscriptions,
+    pod_token: Arc<PodToken>,
     object_turns: Arc<object_turns::Turns>,
     /// The turns of those that pass a session through.
     sessions: Arc<Semaphore>,
@@ -143,8 +148,16 @@ struct Sidecar {
 /// # Errors
 /// An address cannot be used, or signals cannot be caught.
 pub async fn run(options: Options, client: Client) -> anyhow::Result<()> {
-    let Options { listen, metrics_listen, octet_stream, max_idempotency_keys, memory_limit, allocator, credentials } =
-        options;
+    let Options {
+        listen,
+        metrics_listen,
+        octet_stream,
+        max_idempotency_keys,
+        memory_limit,
+        allocator,
+        credentials,
+        pod_token,
+    } = options;
     let mut signals = Signals::catch(&TERMINATION).context("cannot catch signals")?;
     // Raises the limit on open files, which is often 1,024.
     let _ = DescriptorLimit::from_system();
@@ -164,6 +177,7 @@ pub async fn run(options: Options, client: Client) -> anyhow::Result<()> {
     let caches = Caches::new(&counter, client.values(), Arc::clone(&content_cache), Arc::clone(&idempotency));
     let budget = Arc::new(Budget::of_process(counter, memory_limit.map(NonZeroU64::get), allocator, caches));
     caches::count_values(&client.values(), &budget);
+    let pod_token = PodToken::new(pod_token);
     let sidecar = Arc::new(Sidecar {
         client: client.clone(),
         octet_stream,
@@ -173,8 +187,9 @@ pub async fn run(options: Options, client: Client) -> anyhow::Result<()> {
         content_cache,
         pages: values::Pages::default(),
         idempotency,
-        feeds: Arc::new(Feeds::new(client.clone(), octet_stream, Arc::clone(&budget))),
+        feeds: Arc::new(Feeds::new(client.clone(), Arc::clone(&pod_token), octet_stream, Arc::clone(&budget))),
         subscriptions: Subscriptions::new(Arc::clone(&budget), cancel.clone()),
+        pod_token,
         object_turns: object_turns::Turns::new(Arc::clone(&budget)),
         sessions: Arc::new(Semaphore::new(session::MAX_SESSIONS)),
         readiness: Arc::new(Readiness::new(Arc::clone(&metrics))),

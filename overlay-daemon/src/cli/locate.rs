@@ -20,7 +20,7 @@ const POD_SOCKET: &str = "/run/overlay/overlay.sock";
 /// Name of the socket in the folder of a local daemon.
 const SOCKET_NAME: &str = "overlay.sock";
 /// Name of the token file, in the same folder.
-const TOKEN_NAME: &str = "token";
+pub(super) const TOKEN_NAME: &str = "token";
 /// What errors call that token file.
 const TOKEN_BESIDE_SOCKET: &str = "token beside the socket";
 /// `f_type` of tmpfs and ramfs, see statfs(2).

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use overlay_client::{Client, ConnectError, Endpoint, FixedToken, Token, UnverifiedClaims};
+use overlay_client::{Client, ConnectError, Endpoint, FixedToken, Token, TokenFile, UnverifiedClaims};
 use overlay_protocol::identity::SpiffeId;
 use overlay_transport::clock::Clock;
 use overlay_transport::credentials::ClientKeyReader;
@@ -16,7 +16,7 @@ use super::args::{RemoteArgs, SidecarArgs};
 use super::connect::mesh;
 use super::error::CliError;
 use super::expiry_log;
-use super::locate::read_token;
+use super::locate::{TOKEN_NAME, read_token};
 use crate::{allocator, sidecar, stderr};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,6 +38,10 @@ pub(super) async fn run(args: SidecarArgs) -> Result<(), CliError> {
     let client = Client::new(endpoint.clone(), Token::Fixed(FixedToken::default()));
     let keys = client.key_reader();
     let credentials = args.remote.expiring_files(client.key_reader(), args.remote.token_file());
+    let pod_token = credentials.as_ref().map(|files| TokenFile {
+        label: "the token beside the certificate",
+        path: files.tls.certificate.with_file_name(TOKEN_NAME),
+    });
     let expiry_log = expiry_log::run(credentials.clone());
     let SidecarArgs { listen, metrics_listen, octet_stream, max_idempotency_keys, memory_limit, .. } = args;
     let options = sidecar::Options {
@@ -48,6 +52,7 @@ pub(super) async fn run(args: SidecarArgs) -> Result<(), CliError> {
         memory_limit,
         allocator: allocator::OF_PROGRAM,
         credentials,
+        pod_token,
     };
     tokio::select! {
         biased;

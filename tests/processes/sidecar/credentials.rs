@@ -10,12 +10,12 @@ use overlay_tests::trust::{Authority, ca_params, leaf_params};
 
 use super::*;
 
-const CLIENT: &str = "spiffe://overlay.test/ns/test/client/target.vm";
+pub(super) const CLIENT: &str = "spiffe://overlay.test/ns/test/client/target.vm";
 const EXPIRY: &str = "overlay_sidecar_credentials_expiry_timestamp_seconds";
 const DAY: u64 = 86_400;
 
 /// Starts a command with the credentials in `folder`.
-fn start_client(daemon: &Daemon, folder: &Path, name: &str, line: &str) -> Result<Process> {
+pub(super) fn start_client(daemon: &Daemon, folder: &Path, name: &str, line: &str) -> Result<Process> {
     Process::start(name, &programs::built("overlay-daemon")?, &folder.join(name), |command| {
         command.args(line.split(' ')).args(["--credentials", ".", "--connect", &daemon.address.to_string()]);
         command.current_dir(folder).env("OVERLAY_TOKEN_FILE", "of-another-mesh");

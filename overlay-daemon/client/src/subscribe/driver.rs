@@ -21,6 +21,7 @@ use crate::error::{Rejection, SessionError};
 use crate::retry::backoff;
 use crate::timeouts;
 use crate::token::Token;
+use crate::withdrawal::WithdrawalCheck;
 
 /// Why a subscription failed.
 #[derive(Debug, thiserror::Error)]
@@ -120,6 +121,7 @@ pub(crate) struct Driver {
     connector: Arc<Connector>,
     tenant: TenantId,
     token: Token,
+    withdrawal: WithdrawalCheck,
     subscription: SubscriptionState,
     clock: ElapsedClock,
     /// The time of the last input.
@@ -148,6 +150,7 @@ impl Driver {
             connector,
             tenant,
             token,
+            withdrawal: WithdrawalCheck::default(),
             subscription: SubscriptionState::new(tenant, topics, start, time),
             clock,
             time,
@@ -203,6 +206,11 @@ impl Driver {
         };
         self.time = self.clock.time();
         self.note_activity();
+        if matches!(input, Input::Frame(Ok(_))) && self.withdrawal.has_lost_permission(&self.token, self.time.now) {
+            // The position has not passed this frame, so the next session brings it again if it is still allowed.
+            self.reconnect(Duration::ZERO);
+            return Ok(Outcome::Progress);
+        }
         let outcome = self.handle_input(input);
         // A steady flow of frames must not delay the timer.
         if self.subscription.poll_timeout().is_some_and(|at| at <= self.time.now) {
@@ -322,6 +330,7 @@ impl Driver {
         let daemon = session.daemon();
         let tenant = self.tenant;
         let token = self.token.read();
+        self.withdrawal = WithdrawalCheck::new(token.as_deref().unwrap_or_default());
         let request = self.subscription.request(daemon, self.time);
         session.keep_fresh();
         let started = async move {

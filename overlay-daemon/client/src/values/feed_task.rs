@@ -38,6 +38,7 @@ use crate::error::{SessionError, check_status};
 use crate::retry::{Retryable, backoff, retry};
 use crate::timeouts;
 use crate::token::Token;
+use crate::withdrawal::WithdrawalCheck;
 
 /// After an update of at least this size, the task yields, so that a long download doesn't starve the readers.
 const YIELD_AFTER_BYTES: usize = 16 << 10;
@@ -212,6 +213,7 @@ impl FeedTask {
         };
         let daemon = session.daemon();
         let mut stream = self.open_stream(session, mode)?;
+        let mut withdrawal = WithdrawalCheck::new(&stream.token.bytes);
         let mut move_if_not_current = pin!(self.find_daemon_while_not_current(daemon));
         // This is armed while a change of the keys awaits its answer, because a reader waits for that too.
         let mut move_if_unanswered = pin!(Fuse::terminated());
@@ -224,6 +226,9 @@ impl FeedTask {
                     }
                 }
                 frame = stream.next_frame() => match frame {
+                    Ok(_) if withdrawal.has_lost_permission(&self.token, self.cache.time().now) => {
+                        return Ok(Leave::Restart);
+                    }
                     Ok(Some(frame)) => {
                         move_if_unanswered.set(Fuse::terminated());
                         self.handle_update(&mut stream, &frame.payload).await?;

@@ -17,6 +17,7 @@ use super::registry::Feeds;
 use super::upstream::Feed;
 use crate::authorization::BearerToken;
 use crate::memory;
+use crate::pod_token::{Access, TokenGuard};
 use crate::problem::Problem;
 
 /// How long the answer to a request waits for a mesh that is away. httpx gives up after 5 s.
@@ -32,6 +33,7 @@ pub(crate) type Next = feeds::Next<Bytes>;
 pub(crate) struct Reader {
     feeds: Arc<Feeds>,
     token: BearerToken,
+    guard: TokenGuard,
     subscription: Subscription<Feed>,
     flows_memory: CountedBytes,
 }
@@ -44,6 +46,7 @@ impl Reader {
         topics: Topics,
         start: Start,
     ) -> Result<Self, Problem> {
+        let guard = feeds.pod_token().guard(&token, Access::Messages(&topics))?;
         let interest = interest(&token, topics)?;
         let clock = feeds.clock();
         let id = feeds.next_reader_id();
@@ -54,7 +57,7 @@ impl Reader {
         }
         subscription.settle(clock.time());
         let flows_memory = feeds.budget().count(0);
-        Ok(Self { feeds, token, subscription, flows_memory })
+        Ok(Self { feeds, token, guard, subscription, flows_memory })
     }
 
     /// Where another subscription would go on, right after the last item.
@@ -91,6 +94,10 @@ impl Reader {
 
     /// Returns None if the subscription's timeout is no longer `due`.
     fn poll_next(&mut self, due: Option<Millis>, cx: &Context<'_>) -> Poll<Option<Result<Next, Problem>>> {
+        // This comes first, so that the position passes no message that the application doesn't get.
+        if let Err(problem) = self.guard.check(Access::Messages(self.subscription.topics())) {
+            return Poll::Ready(Some(Err(problem)));
+        }
         let time = self.feeds.clock().time();
         match self.subscription.poll_next(&mut self.feeds.of(&self.token), cx.waker(), time) {
             Poll::Pending if self.subscription.poll_timeout() != due => Poll::Ready(None),

@@ -13,21 +13,32 @@ use overlay_transport::clock::Clock;
 use super::upstream::{Feed, Sessions};
 use crate::authorization::BearerToken;
 use crate::event::OctetStream;
+use crate::pod_token::PodToken;
 use crate::problem::Problem;
 
 /// The feeds of each token, oldest first. Their readers own them, each at most two.
 #[derive(Debug)]
 pub(crate) struct Feeds {
     client: Client,
+    pod_token: Arc<PodToken>,
     sessions: Arc<Sessions>,
     by_token: Mutex<HashMap<blake3::Hash, Vec<Weak<Feed>>>>,
     readers: AtomicU64,
 }
 
 impl Feeds {
-    pub(crate) fn new(client: Client, octet_stream: OctetStream, budget: Arc<Budget>) -> Self {
+    pub(crate) fn new(
+        client: Client,
+        pod_token: Arc<PodToken>,
+        octet_stream: OctetStream,
+        budget: Arc<Budget>,
+    ) -> Self {
         let sessions = Arc::new(Sessions::new(octet_stream, budget));
-        Self { client, sessions, by_token: Mutex::default(), readers: AtomicU64::new(0) }
+        Self { client, pod_token, sessions, by_token: Mutex::default(), readers: AtomicU64::new(0) }
+    }
+
+    pub(super) fn pod_token(&self) -> &Arc<PodToken> {
+        &self.pod_token
     }
 
     pub(super) fn clock(&self) -> Clock {

@@ -51,7 +51,12 @@ impl Test {
         });
         let listener = UnixListener::bind(&socket).unwrap();
         Self {
-            feeds: Arc::new(Feeds::new(Client::local(socket), OctetStream::Base64, Arc::default())),
+            feeds: Arc::new(Feeds::new(
+                Client::local(socket),
+                crate::pod_token::PodToken::new(None),
+                OctetStream::Base64,
+                Arc::default(),
+            )),
             listener,
             tasks,
             _folder: folder,

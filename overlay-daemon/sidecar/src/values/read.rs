@@ -17,6 +17,7 @@ use crate::authorization::BearerToken;
 use crate::format::time::rfc3339;
 use crate::format::value_json;
 use crate::objects::{self, Conditions};
+use crate::pod_token::Access;
 use crate::problem::Problem;
 use crate::{Sidecar, memory, warning};
 
@@ -46,7 +47,10 @@ pub(crate) async fn get(
     if let Some(wait) = wait
         && long_poll::is_worth_waiting(&lookup, &headers)
     {
+        let keys = [(&key).into()];
+        let mut guard = sidecar.pod_token.guard(&token, Access::Values(&keys))?;
         lookup = Box::pin(long_poll::await_news(&sidecar, &values, &key, &lookup, wait)).await?;
+        guard.check(Access::Values(&keys))?;
     }
     let (value, state) = lookup?;
     let mut response = match value {

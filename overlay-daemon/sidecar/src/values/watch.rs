@@ -27,6 +27,7 @@ use crate::framing::{self, wants_lines};
 use crate::heartbeat::{Heartbeat, Waited, parse_interval};
 use crate::outbox::Outbox;
 use crate::parameters::IGNORED;
+use crate::pod_token::{Access, TokenGuard};
 use crate::problem::Problem;
 use crate::readiness::Member;
 use crate::subscriptions::Permit;
@@ -96,12 +97,14 @@ pub(crate) async fn list_or_watch(
         return Ok(response);
     };
     let is_lines = wants_lines(headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default());
+    let guard = sidecar.pod_token.guard(&token, Access::Values(&keys))?;
     let watch = values.watch(keys).await?;
     if until == Until::Unknown {
         watch.require_source()?;
     }
     let events = Events {
         watch,
+        guard,
         encoder: Encoder::default(),
         changes: Vec::new().into_iter(),
         budget: Arc::clone(&sidecar.budget),
@@ -135,6 +138,7 @@ enum Stage {
 /// The body of a watch.
 struct Events {
     watch: Watch,
+    guard: TokenGuard,
     encoder: Encoder,
     /// What was taken from the watch, and is not sent yet.
     changes: std::vec::IntoIter<Change>,
@@ -182,6 +186,12 @@ impl Events {
                 // JSON may begin with spaces, but an empty line is no JSON.
                 Waited::Quiet => part.extend(if self.is_lines { &b" "[..] } else { b":\n" }),
             }
+        }
+        if matches!(self.stage, Stage::Open)
+            && let Err(problem) = self.guard.check(Access::Values(self.watch.keys()))
+        {
+            self.changes = Vec::new().into_iter();
+            self.fail(&problem, &mut part);
         }
         let part_bytes = self.outbox.part_bytes();
         while part.len() < part_bytes

@@ -9,6 +9,8 @@ from relay import BUSY_KEEPING_ALIVE, REFUSED
 
 TRACE = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 SAMPLES = ["text \u2028 é 🧅\n", "", {"$bytes": "00ff0a"}, {"$bytes": ""}, {"a": [1, 2.5, None, "é"]}, [1, 2], None, 0]
+# Strings that look like the structure around them.
+SAMPLES += [{'"}': ["]\\", '\\"', {"data": "{"}], "id": "\\\\"}, '"],"id":"\\']
 
 
 def nested(levels):

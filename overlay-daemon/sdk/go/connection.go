@@ -3,7 +3,6 @@ package overlay
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"math"
 	"net/http"
@@ -156,12 +155,12 @@ func (c *connection) waitUntilIdle() {
 }
 
 // read decodes the next line. If ctx ends first, the connection stays usable.
-func (c *connection) read(ctx context.Context, event any) error {
+func (c *connection) read(ctx context.Context, decodeMember memberDecoder) error {
 	text, err := c.take(ctx)
 	if err != nil {
 		return err
 	}
-	return json.Unmarshal(text, event)
+	return decodeObject(text, decodeMember)
 }
 
 func (c *connection) take(ctx context.Context) ([]byte, error) {

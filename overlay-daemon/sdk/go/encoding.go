@@ -2,6 +2,7 @@ package overlay
 
 import (
 	"bytes"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -78,17 +79,6 @@ func encodeJSON(data any) ([]byte, error) {
 	return encoded, nil
 }
 
-// stringLength returns the length of the string with which valid JSON begins.
-func stringLength(encoded []byte) int {
-	end := 1
-	for ; encoded[end] != '"'; end++ {
-		if encoded[end] == '\\' {
-			end++
-		}
-	}
-	return end + 1
-}
-
 func isUnicode(literal []byte) bool {
 	if bytes.Contains(literal, []byte(`\u`)) {
 		for _, escape := range escapes.FindAllSubmatch(literal, -1) {
@@ -102,18 +92,35 @@ func isUnicode(literal []byte) bool {
 
 // payload has the members in which the sidecar sends the content of a message or value.
 type payload struct {
-	Data   json.RawMessage `json:"data"`
-	Base64 []byte          `json:"data_base64"`
+	Data   json.RawMessage
+	Base64 []byte
+}
+
+func (p *payload) decodeMember(d *decoder, name []byte) {
+	switch string(name) {
+	case "data":
+		// The application may keep one value of a long list.
+		p.Data = bytes.Clone(d.raw())
+	case "data_base64":
+		decoded, err := base64.StdEncoding.AppendDecode([]byte{}, d.textBytes())
+		p.Base64 = decoded
+		d.fail(err)
+	}
 }
 
 var jsonTypes = regexp.MustCompile(`(?i)^[^;]*[/+]json\s*(;|$)`)
+
+func isJSON(contentType string) bool {
+	return contentType == jsonType || jsonTypes.MatchString(contentType)
+}
 
 func (p payload) bytes(contentType string) []byte {
 	if p.Base64 != nil {
 		return withoutMark(p.Base64, contentType)
 	}
 	var text string
-	if !jsonTypes.MatchString(contentType) && json.Unmarshal(p.Data, &text) == nil {
+	isString := len(p.Data) > 0 && p.Data[0] == '"'
+	if isString && !isJSON(contentType) && json.Unmarshal(p.Data, &text) == nil {
 		return []byte(text)
 	}
 	return p.Data
@@ -121,7 +128,7 @@ func (p payload) bytes(contentType string) []byte {
 
 // withoutMark removes the byte order mark from JSON, since [json.Unmarshal] would refuse it.
 func withoutMark(data []byte, contentType string) []byte {
-	if rest, hasMark := bytes.CutPrefix(data, []byte(byteOrderMark)); hasMark && jsonTypes.MatchString(contentType) {
+	if rest, hasMark := bytes.CutPrefix(data, []byte(byteOrderMark)); hasMark && isJSON(contentType) {
 		return rest
 	}
 	return data

@@ -9,7 +9,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"net"
 	"net/http"
@@ -23,6 +22,15 @@ import (
 
 // The limit for a TCP handshake, and for one of TLS. Either goes on after its request has ended.
 const handshakeTimeout = 10 * time.Second
+
+const (
+	// A subscription with a longer path is sent as a form. Proxies often take only 8 KiB of URL and headers.
+	longPath = 4 << 10
+	// The sidecar takes 64 KiB of URL and headers. Its advice for more is to send a form, which only a subscription can.
+	maxPath = 56 << 10
+	// An answer that announces its size gets its whole buffer at once, up to this size.
+	maxPreallocation = 64 << 20
+)
 
 // A sidecar is the transport over HTTP. It repeats requests where that is safe.
 type sidecar struct {
@@ -50,6 +58,7 @@ func newSidecar(client *Client, url string, readToken func() (string, error)) *s
 		ResponseHeaderTimeout: defaultTimeout,
 		MaxIdleConnsPerHost:   16,
 		DisableCompression:    true,
+		ReadBufferSize:        32 << 10,
 	}
 	return &sidecar{client: client, url: url, readToken: readToken, pool: pool}
 }
@@ -86,9 +95,27 @@ const (
 	streamedBody
 )
 
+// withinLimits returns a request that means the same, and whose URL the sidecar takes.
+func withinLimits(r request) (request, *Error) {
+	if query, isSubscription := strings.CutPrefix(r.path, "/messages?"); isSubscription && len(r.path) > longPath {
+		r.method = http.MethodPost
+		r.path = "/messages"
+		r.content = content{"application/x-www-form-urlencoded", []byte(query)}
+	}
+	if len(r.path) > maxPath {
+		detail := "a list or watch has at most 64 keys and prefixes, and a key or topic at most 255 bytes"
+		return r, &Error{Status: http.StatusBadRequest, Detail: detail}
+	}
+	return r, nil
+}
+
 // repeat makes attempts until ctx ends. The body of a stream lasts as long as lifetime.
 func (s *sidecar) repeat(ctx, lifetime context.Context, r request, mode bodyMode) (httpResponse, *Error) {
 	isWrite := r.method != http.MethodGet
+	r, refusal := withinLimits(r)
+	if refusal != nil {
+		return httpResponse{}, refusal
+	}
 	header := http.Header{}
 	maps.Copy(header, r.header)
 	if isWrite {
@@ -179,7 +206,10 @@ func (s *sidecar) attempt(ctx context.Context, r request, token string, mode bod
 		return answer, nil
 	}
 	defer incoming.Body.Close()
-	answer.content, err = io.ReadAll(incoming.Body)
+	size := min(max(incoming.ContentLength, 0), maxPreallocation)
+	body := bytes.NewBuffer(make([]byte, 0, size+bytes.MinRead))
+	_, err = body.ReadFrom(incoming.Body)
+	answer.content = body.Bytes()
 	return answer, err
 }
 

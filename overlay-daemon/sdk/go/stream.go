@@ -3,12 +3,16 @@ package overlay
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"net/url"
 	"strings"
 	"sync"
 	"sync/atomic"
 )
+
+// A warning names at most so many topics or keys.
+const maxNames = 5
 
 // A stream is a subscription or watch, across all its connections.
 type stream struct {
@@ -33,7 +37,14 @@ type stream struct {
 
 func newStream(client *Client, names ...string) *stream {
 	ctx, cancel := context.WithCancel(client.ctx)
-	return &stream{client: client, names: strings.Join(names, ", "), objection: func() string { return "" }, ctx: ctx, close: cancel}
+	return &stream{client: client, names: summarize(names), objection: func() string { return "" }, ctx: ctx, close: cancel}
+}
+
+func summarize(names []string) string {
+	if len(names) <= maxNames {
+		return strings.Join(names, ", ")
+	}
+	return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), len(names)-maxNames)
 }
 
 func (s *stream) current() bool { return s.isCurrentAt(now()) }

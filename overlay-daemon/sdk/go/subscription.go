@@ -1,8 +1,10 @@
 package overlay
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -52,20 +54,49 @@ type cloudEvent struct {
 	payload
 	Type, Source, ID, Subject, DataContentType string
 	OverlayTopic, OverlayPosition              string
-	// A publisher's own CloudEvent may have any type of value in these.
-	OverlaySender, Traceparent any
+	// A publisher's own CloudEvent may have any type of value in these. They are empty unless it is a string.
+	OverlaySender, Traceparent string
+}
+
+func (e *cloudEvent) decodeMember(d *decoder, name []byte) {
+	switch string(name) {
+	case "type":
+		e.Type = d.text()
+	case "source":
+		e.Source = d.text()
+	case "id":
+		e.ID = d.text()
+	case "subject":
+		e.Subject = d.text()
+	case "datacontenttype":
+		e.DataContentType = d.text()
+	case "overlaytopic":
+		e.OverlayTopic = d.text()
+	case "overlayposition":
+		e.OverlayPosition = d.text()
+	case "overlaysender":
+		e.OverlaySender = d.text()
+	case "traceparent":
+		e.Traceparent = d.text()
+	default:
+		e.payload.decodeMember(d, name)
+	}
 }
 
 // packed returns the events of a pack, or false for any other message.
-func (e *cloudEvent) packed() (items []json.RawMessage, isPack bool) {
-	isPack = e.DataContentType == packType && json.Unmarshal(e.Data, &items) == nil && items != nil
-	return items, isPack
+func (e *cloudEvent) packed() (items [][]byte, isPack bool) {
+	if e.DataContentType != packType {
+		return nil, false
+	}
+	d := decoder{rest: e.Data}
+	d.array(func() { items = append(items, bytes.Clone(d.raw())) })
+	return items, d.err == nil
 }
 
 func (e *cloudEvent) unpack() []Event {
 	message := Message{Topic: e.OverlayTopic, ID: e.ID, ContentType: e.DataContentType}
-	message.Sender, _ = e.OverlaySender.(string)
-	message.Traceparent, _ = e.Traceparent.(string)
+	message.Sender = e.OverlaySender
+	message.Traceparent = e.Traceparent
 	items, isPack := e.packed()
 	if isPack || (message.ContentType == "" && e.Data != nil) {
 		message.ContentType = jsonType
@@ -237,7 +268,7 @@ func (s *Subscription) advance(ctx context.Context) error {
 
 func (s *Subscription) handleNext(ctx context.Context, c *connection) error {
 	var event cloudEvent
-	if err := c.read(ctx, &event); err != nil {
+	if err := c.read(ctx, event.decodeMember); err != nil {
 		return err
 	}
 	switch {
@@ -265,7 +296,12 @@ func (s *Subscription) handleNext(ctx context.Context, c *connection) error {
 
 // remember reports whether the message is new.
 func (s *Subscription) remember(event *cloudEvent) bool {
-	key := sha256.Sum256(fmt.Appendf(nil, "%q%q%q", event.OverlayTopic, event.Source, event.ID))
+	identity := make([]byte, 0, 256)
+	for _, part := range []string{event.OverlayTopic, event.Source, event.ID} {
+		identity = binary.AppendUvarint(identity, uint64(len(part)))
+		identity = append(identity, part...)
+	}
+	key := sha256.Sum256(identity)
 	if s.seen[key] {
 		return false
 	}

@@ -1,9 +1,7 @@
 package overlay
 
 import (
-	"cmp"
 	"context"
-	"encoding/json"
 	"net/http"
 	"time"
 )
@@ -54,17 +52,24 @@ func (c *Client) bound(ctx context.Context, timeout time.Duration) (context.Cont
 	return ctx, func() { stop(); cancel() }
 }
 
-// sendForJSON decodes the answer into members, and logs its warnings.
-func (c *Client) sendForJSON(ctx context.Context, r request, members any) *Error {
+// sendForJSON decodes the members of the answer, and logs its warnings. decodeMember may be nil.
+func (c *Client) sendForJSON(ctx context.Context, r request, decodeMember memberDecoder) *Error {
 	answer, failure := c.transport.send(ctx, r)
 	if failure != nil {
 		return failure
 	}
-	var notes struct{ Warnings []string }
-	if err := cmp.Or(json.Unmarshal(answer.content, members), json.Unmarshal(answer.content, &notes)); err != nil {
+	var warnings []string
+	err := decodeObject(answer.content, func(d *decoder, name []byte) {
+		if string(name) == "warnings" {
+			d.unmarshal(&warnings)
+		} else if decodeMember != nil {
+			decodeMember(d, name)
+		}
+	})
+	if err != nil {
 		return &Error{Detail: "the answer is not a sidecar's", MaybeAccepted: r.method != http.MethodGet, cause: err}
 	}
-	c.warn(notes.Warnings...)
+	c.warn(warnings...)
 	return nil
 }
 

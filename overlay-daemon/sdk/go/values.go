@@ -40,8 +40,29 @@ type Listing struct {
 // An entry is a value in a list or watch.
 type entry struct {
 	payload
-	Key, Version, Object, Expires string
-	ContentType                   string `json:"content_type"`
+	Key, Version, Object, Expires, ContentType string
+}
+
+func (e *entry) decodeMember(d *decoder, name []byte) {
+	switch string(name) {
+	case "key":
+		e.Key = d.text()
+	case "version":
+		e.Version = d.text()
+	case "object":
+		e.Object = d.text()
+	case "expires":
+		e.Expires = d.text()
+	case "content_type":
+		e.ContentType = d.text()
+	default:
+		e.payload.decodeMember(d, name)
+	}
+}
+
+// inlineValue needs an entry that has no Object.
+func (e *entry) inlineValue() Value {
+	return Value{e.bytes(e.ContentType), cmp.Or(e.ContentType, "application/octet-stream"), e.Version, parseEnd(e.Expires)}
 }
 
 // resolve returns the value, and reads its content if that is too large for the entry.
@@ -49,7 +70,7 @@ func (c *Client) resolve(ctx context.Context, e *entry) (Answer, error) {
 	if e.Object != "" {
 		return c.Get(ctx, e.Key)
 	}
-	value := Value{e.bytes(e.ContentType), cmp.Or(e.ContentType, "application/octet-stream"), e.Version, parseEnd(e.Expires)}
+	value := e.inlineValue()
 	return Answer{&value, true}, nil
 }
 
@@ -101,9 +122,9 @@ func (c *Client) Set(ctx context.Context, key string, data any, ttl time.Duratio
 	}
 	ctx, cancel := c.bound(ctx, defaultTimeout)
 	defer cancel()
-	var written entry
-	failure := c.sendForJSON(ctx, request{method: http.MethodPut, path: path, content: body}, &written)
-	return written.Version, failure.orNil()
+	var version string
+	failure := c.sendForJSON(ctx, request{method: http.MethodPut, path: path, content: body}, textMember("version", &version))
+	return version, failure.orNil()
 }
 
 // Delete deletes a key, whether it has a value or not.
@@ -118,23 +139,37 @@ func (c *Client) Delete(ctx context.Context, key string) error {
 func (c *Client) List(ctx context.Context, keys []string) (Listing, error) {
 	listCtx, cancel := c.bound(ctx, readTimeout)
 	defer cancel()
-	var members struct {
-		Values         []entry
-		Current        bool
-		RemembersSince time.Time `json:"remembers_since"`
+	listing := Listing{Values: map[string]Value{}}
+	var largeKeys []string
+	decodeMember := func(d *decoder, name []byte) {
+		switch string(name) {
+		case "values":
+			d.array(func() {
+				var e entry
+				d.object(e.decodeMember)
+				if e.Object == "" {
+					listing.Values[e.Key] = e.inlineValue()
+				} else {
+					largeKeys = append(largeKeys, e.Key)
+				}
+			})
+		case "current":
+			d.unmarshal(&listing.Current)
+		case "remembers_since":
+			d.unmarshal(&listing.RemembersSince)
+		}
 	}
 	path := "/values?" + url.Values{"key": keys}.Encode()
-	if failure := c.sendForJSON(listCtx, request{method: http.MethodGet, path: path}, &members); failure != nil {
+	if failure := c.sendForJSON(listCtx, request{method: http.MethodGet, path: path}, decodeMember); failure != nil {
 		return Listing{}, failure
 	}
-	listing := Listing{map[string]Value{}, members.Current, members.RemembersSince}
-	for _, e := range members.Values {
-		answer, err := c.resolve(ctx, &e)
+	for _, key := range largeKeys {
+		answer, err := c.Get(ctx, key)
 		if err != nil {
 			return Listing{}, err
 		}
 		if answer.Value != nil {
-			listing.Values[e.Key] = *answer.Value
+			listing.Values[key] = *answer.Value
 		}
 		listing.Current = listing.Current && answer.Current
 	}

@@ -106,13 +106,33 @@ func (w *Watch) connect(ctx context.Context) error {
 	return w.stream.connect(ctx, "/values", url.Values{"key": w.keys, "watch": {"true"}})
 }
 
-func (w *Watch) handleNext(c *connection) error {
-	var change struct {
-		entry
-		Type, Reason, Detail, Unknown string
-		RemembersSince                time.Time `json:"remembers_since"`
+// A watchEvent is a line of the sidecar's response.
+type watchEvent struct {
+	entry
+	Type, Reason, Detail, Unknown string
+	RemembersSince                time.Time
+}
+
+func (e *watchEvent) decodeMember(d *decoder, name []byte) {
+	switch string(name) {
+	case "type":
+		e.Type = d.text()
+	case "reason":
+		e.Reason = d.text()
+	case "detail":
+		e.Detail = d.text()
+	case "unknown":
+		e.Unknown = d.text()
+	case "remembers_since":
+		d.unmarshal(&e.RemembersSince)
+	default:
+		e.entry.decodeMember(d, name)
 	}
-	if err := c.read(c.ctx, &change); err != nil {
+}
+
+func (w *Watch) handleNext(c *connection) error {
+	var change watchEvent
+	if err := c.read(c.ctx, change.decodeMember); err != nil {
 		return err
 	}
 	switch change.Type {

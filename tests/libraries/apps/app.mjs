@@ -74,6 +74,13 @@ const commands = {
   set_pause({ seconds }) {
     pause = ms(seconds);
   },
+  /** Each turn of the loop takes long, as in a server under load. */
+  async stay_busy() {
+    for (;;) {
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 200);
+      await new Promise((resolve) => setImmediate(resolve));
+    }
+  },
   together: ({ calls }) => Promise.all(calls.map((command) => commands[command.op](command))),
   publish: ({ topic, data, timeout, sender, traceparent }) =>
     open.client.publish(topic, decode(data), { sender, traceparent, ...limits(timeout) }),

@@ -1,8 +1,8 @@
 // The lines of one response that wait for their reader, and the deadline until which that reader is current.
 //
-// A line from a buffer proves nothing about the present. So each line has a stamp: the last time before its arrival at
-// which the socket was found empty. All that the sidecar wrote before the stamp precedes the line. A reader takes a line
-// only when it has handled the one before, so it then has everything up to the stamp.
+// A line from a buffer proves nothing about the present. So each line has a stamp: a time before its arrival, such that
+// all that the sidecar wrote before it precedes the line. A reader takes a line only when it has handled the one before,
+// so it then has everything up to the stamp.
 
 import type { IncomingHttpHeaders } from "node:http";
 

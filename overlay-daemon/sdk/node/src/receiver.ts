@@ -12,12 +12,23 @@ const MAX_LINE_LENGTH = 8 << 20;
 /** Reading pauses while so much waits for the application. */
 const MAX_UNREAD = 1 << 20;
 /**
- * A turn of the event loop that brings fewer bytes has emptied the socket. With a backlog, a turn brings at least one
+ * In a turn of the event loop that brings fewer bytes, nothing was on its way. With a backlog, a turn brings at least one
  * TCP window, which has twice this size or more.
  */
 const QUIET_TURN_BYTES = 32 << 10;
-/** A reader that has had lines for so many milliseconds in a row lets the event loop turn, which reads the socket. */
-const TIME_SLICE = 10;
+/** A turn reads a socket until it is empty, but at most 32 times. A turn that brings fewer bytes was not cut short. */
+const FULL_TURN_BYTES = 1 << 20;
+/**
+ * The sidecar's socket holds at most 128 KiB that are unsent, which is two windows. So what the sidecar wrote before a
+ * turn emptied our socket has arrived when two more turns have emptied it.
+ */
+const DRAINS = 3;
+/**
+ * A reader with waiting lines lets the event loop turn after a slice of time. The slice is as long as the last turn,
+ * within these bounds, so that the reader keeps up in a busy loop.
+ */
+const SHORTEST_SLICE = 10;
+const LONGEST_SLICE = 100;
 
 /** The source of a connection to the sidecar. */
 export class Receiver<Event> implements Source {
@@ -27,17 +38,17 @@ export class Receiver<Event> implements Source {
   readonly #silence = setTimeout(() => void this.#checkSilence(), SILENCE);
   #partial = "";
   #receivedBytes = 0;
-  /** The last time at which the socket was found empty. */
-  #emptyAt: number;
+  /** All that the sidecar wrote before this time has arrived. */
+  #stamp: number;
   #isProbing = false;
   /** Whether reading was paused at any time since the probe's turn began. */
   #wasPaused = false;
-  #sliceBegan = performance.now();
+  #sliceEnds = performance.now() + SHORTEST_SLICE;
 
   constructor(response: IncomingMessage, sentAt: number) {
     this.connection = new Connection(response.headers, sentAt, this);
     this.#response = response;
-    this.#emptyAt = sentAt;
+    this.#stamp = sentAt;
     response.on("data", (chunk: Buffer) => this.#receive(chunk));
     response.on("error", (error) => this.connection.end(error));
     response.on("close", () => this.connection.end(new Error("the sidecar has ended the response")));
@@ -48,13 +59,19 @@ export class Receiver<Event> implements Source {
       this.#response.resume();
       this.#silence.refresh();
     }
-    if (performance.now() - this.#sliceBegan < TIME_SLICE) return undefined;
-    return nextTurn().then(() => void (this.#sliceBegan = performance.now()));
+    return performance.now() < this.#sliceEnds ? undefined : this.#endSlice();
   }
 
   close(): void {
     clearTimeout(this.#silence);
     this.#response.destroy();
+  }
+
+  async #endSlice(): Promise<void> {
+    const began = performance.now();
+    await nextTurn();
+    const now = performance.now();
+    this.#sliceEnds = now + Math.min(Math.max(now - began, SHORTEST_SLICE), LONGEST_SLICE);
   }
 
   #receive(chunk: Buffer): void {
@@ -63,7 +80,7 @@ export class Receiver<Event> implements Source {
     const lines = this.#decoder.write(chunk).split("\n");
     lines[0] = this.#partial + lines[0];
     this.#partial = lines.pop() ?? "";
-    for (const line of lines) this.connection.push(line, this.#emptyAt);
+    for (const line of lines) this.connection.push(line, this.#stamp);
     if (this.#partial.length > MAX_LINE_LENGTH) this.connection.end(new Error("an event is too long"));
     if (this.connection.unread >= MAX_UNREAD) {
       this.#response.pause();
@@ -76,6 +93,8 @@ export class Receiver<Event> implements Source {
   async #probe(): Promise<void> {
     this.#isProbing = true;
     await nextTurn();
+    // When the last turns began, if all of them have emptied the socket.
+    const drains: number[] = [];
     let bytes;
     do {
       const began = performance.now();
@@ -83,7 +102,15 @@ export class Receiver<Event> implements Source {
       this.#wasPaused = this.#response.isPaused();
       await nextTurn();
       bytes = this.#receivedBytes - receivedBefore;
-      if (bytes < QUIET_TURN_BYTES && !this.#wasPaused) this.#emptyAt = began;
+      if (this.#wasPaused || bytes >= FULL_TURN_BYTES) {
+        drains.length = 0;
+      } else if (bytes < QUIET_TURN_BYTES) {
+        this.#stamp = began;
+        drains.length = 0;
+      } else {
+        drains.push(began);
+        if (drains.length === DRAINS) this.#stamp = drains.shift() ?? began;
+      }
     } while (bytes > 0);
     this.#isProbing = false;
   }

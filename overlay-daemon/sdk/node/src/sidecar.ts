@@ -10,6 +10,11 @@ import { Receiver } from "./receiver.js";
 import { MAX_TIMER, pause, RETRY_PAUSE, TIMEOUT } from "./time.js";
 import { type Request, type Response, Transport } from "./transport.js";
 
+/** A subscription with a longer path is sent as a form. Proxies often take only 8 KiB of URL and headers. */
+const LONG_PATH = 4 << 10;
+/** The sidecar takes 64 KiB of URL and headers. Its advice for more is to send a form, which only a subscription can. */
+const MAX_PATH = 56 << 10;
+
 export interface ClientOptions {
   /** The sidecar's address. The default is `OVERLAY_URL`. */
   url?: string;
@@ -78,9 +83,10 @@ export class Sidecar extends Transport {
     return new Receiver<Event>(head, sentAt).connection;
   }
 
-  async #repeat(request: HttpRequest): Promise<HttpResponse> {
+  async #repeat(original: HttpRequest): Promise<HttpResponse> {
+    const request = withinLimits(original);
     const deadline = performance.now() + (request.timeout ?? TIMEOUT);
-    const isWrite = request.method !== "GET";
+    const isWrite = original.method !== "GET";
     const headers = { ...request.headers };
     if (isWrite) headers["idempotency-key"] = randomUUID();
     if (request.content) headers["content-type"] = request.content.type;
@@ -168,6 +174,21 @@ export class Sidecar extends Transport {
     super.close();
     this.#agent.destroy();
   }
+}
+
+/** Returns a request that means the same, and whose URL the sidecar takes. */
+function withinLimits(request: HttpRequest): HttpRequest {
+  const { path } = request;
+  if (path.length > LONG_PATH && path.startsWith("/messages?")) {
+    const bytes = Buffer.from(path.slice("/messages?".length));
+    const content = { type: "application/x-www-form-urlencoded", bytes };
+    return { ...request, method: "POST", path: "/messages", content };
+  }
+  if (path.length > MAX_PATH) {
+    const detail = "a list or watch has at most 64 keys and prefixes, and a key or topic at most 255 bytes";
+    throw new OverlayError(detail, 400);
+  }
+  return request;
 }
 
 /** It is synchronous, because other reads wait for the thread pool, which the application may keep busy for long. */

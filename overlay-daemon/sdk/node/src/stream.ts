@@ -6,6 +6,9 @@ import type { CallOptions } from "./options.js";
 import { onLimit, pause, REFUSAL_PAUSE, RETRY_PAUSE } from "./time.js";
 import type { Transport } from "./transport.js";
 
+/** A warning names at most so many topics or keys. */
+const MAX_NAMES = 5;
+
 interface StreamOptions {
   /** It closes the stream. */
   signal?: AbortSignal;
@@ -29,7 +32,7 @@ export class Stream<Event> {
 
   constructor(transport: Transport, names: string | readonly string[], { signal, isPrompt = false }: StreamOptions) {
     this.#transport = transport;
-    this.#names = [names].flat().join(", ");
+    this.#names = summarize([names].flat());
     this.#signal = signal;
     this.#isPrompt = isPrompt;
     transport.parts.add(this);
@@ -145,4 +148,9 @@ export class Stream<Event> {
     const detail = failure ? describe(failure) : explanation;
     return new OverlayError(`${subject} is not current: ${detail}`, undefined, false, { cause });
   }
+}
+
+function summarize(names: string[]): string {
+  const listed = names.slice(0, MAX_NAMES).join(", ");
+  return names.length > MAX_NAMES ? `${listed} and ${names.length - MAX_NAMES} more` : listed;
 }

@@ -44,7 +44,7 @@ updates:
     directories: [/overlay-daemon/sdk/python, /tests/libraries, /tests/libraries/frameworks]
     schedule: { interval: monthly }
     commit-message: { prefix: deps }
-    # The library goes on accepting old versions of httpx.
+    # The library goes on accepting old versions of httptools.
     versioning-strategy: increase-if-necessary
     groups:
       python:

@@ -223,16 +223,16 @@ tier_sdk() {
 
 tier sdk-suite on-demand,release "one suite judges those libraries while sidecars, tokens and the mesh fail"
 tier_sdk_suite() {
-    need_languages && need git python3-httpx && need_programs || return
+    need_languages && need git python3-httptools && need_programs || return
     # The cases mostly wait.
     check "the suite" libraries suite --numprocesses 4
-    OVERLAY_PYTHON=$system_python check "with Debian's httpx" libraries suite --numprocesses 4 -k "threads or asyncio or forked"
+    OVERLAY_PYTHON=$system_python check "with Debian's httptools" libraries suite --numprocesses 4 -k "threads or asyncio or forked"
 }
 
-tier sdk-frameworks on-demand "gunicorn, uWSGI, Django, Celery, RQ, FastAPI, Socket.IO, tsc and Jest on those libraries"
+tier sdk-frameworks on-demand "servers, queues of jobs, gevent, uvloop, free-threaded Python, Socket.IO and Jest on those libraries"
 tier_sdk_frameworks() {
     # pip compiles uWSGI.
-    need_languages && need redis-server python3-config:python3-dev && need_programs || return
+    need_languages && need redis-server python3-config:python3-dev && need_free_threaded_python && need_programs || return
     check "frameworks" libraries frameworks
 }
 

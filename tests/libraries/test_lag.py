@@ -1,6 +1,7 @@
 """An application that is more than 5 s behind its sidecar is not current, and one that keeps up is."""
 
 import itertools
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -144,6 +145,30 @@ def test_a_subscriber_that_keeps_up_with_a_busy_topic_stays_current(relayed, rel
 
     until_steadily_true(clock, is_current)
     assert len(relay.requests("GET")) == 1
+
+
+# Go reads its sockets whatever the other goroutines do.
+@pytest.mark.parametrize("language", ["threads", "asyncio", "node"])
+def test_a_busy_program_that_keeps_up_with_large_messages_stays_current(app, sidecar, name):
+    """Each time that the library gets to read its socket, much has arrived."""
+    clock = sidecar.witness(f"{name}.quiet")
+    app.call("subscribe", topics=[name])
+    app.start("discard_events")
+    app.start("stay_busy")
+    has_ended = threading.Event()
+
+    def publish():
+        while not has_ended.wait(0.03):
+            sidecar.publish(name, "x" * 40_000)
+
+    with ThreadPoolExecutor(2) as pool:
+        publishers = [pool.submit(publish) for _ in range(2)]
+        try:
+            until_steadily_true(clock, lambda: app.call("is_current", what="subscription"))
+        finally:
+            has_ended.set()
+    for publisher in publishers:
+        publisher.result()
 
 
 def test_a_watch_that_keeps_up_with_a_busy_key_stays_current(relayed, relay, sidecar, name):

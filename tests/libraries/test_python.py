@@ -40,7 +40,7 @@ def test_a_forked_process_leaves_the_waiting_keys_to_its_parent(world, sidecar, 
     assert sorted(witness.invalidated()) == ["last", "of the child", "of the parent"]
 
 
-@pytest.mark.parametrize("case", ["forks_after_closing", "forks_during_a_warning"])
+@pytest.mark.parametrize("case", ["forks_after_closing", "forks_during_a_warning", "forks_during_a_name_lookup"])
 def test_a_forked_process_inherits_no_held_lock_and_revives_nothing(world, sidecar, name, case):
     run(world, sidecar, "process.py", case, name)
 

@@ -3,6 +3,7 @@
 import os
 import signal
 
+import pytest
 from mesh import DEADLINE, PACK, until
 
 
@@ -49,6 +50,32 @@ def test_no_odd_cloud_event_blocks_it(app, sidecar, name):
         sidecar.publish(name, event | oddity, {"Content-Type": "application/cloudevents+json"})
     sidecar.publish(name, "last")
     assert app.data(len(oddities) + 1)[-1] == "last"
+
+
+@pytest.mark.parametrize("count", [6_400, 65_536])
+def test_it_takes_as_many_topics_as_the_sidecar(app, sidecar, bystander, name, count):
+    topics = [f"{name[:4]}{number:x}" for number in range(count)]
+    app.call("subscribe", topics=topics)
+    bystander.publish(topics[-1], "before")
+    assert app.data(1) == ["before"]
+    reading = app.start("next", count=1)
+    sidecar.process.end()
+    bystander.publish(topics[0], "meanwhile")
+    sidecar.start()
+    assert reading.result(DEADLINE)[0]["data"] == "meanwhile"
+    assert f"{topics[4]} and {count - 5} more" in app.process.log()
+
+
+def test_too_many_names_are_refused_with_the_limit(app, name):
+    for op, argument, names, limit in [
+        ("subscribe", "topics", [str(number) for number in range(65_537)], "1 to 65536 topics"),
+        ("subscribe", "topics", [f"{name}{number}" for number in range(30_000)], "at most 1 MiB"),
+        ("list", "keys", [f"{name}{number}" for number in range(6_400)], "at most 64 keys"),
+        ("open_watch", "keys", [f"{name}{number}" for number in range(6_400)], "at most 64 keys"),
+    ]:
+        failure = app.failure(op, **{argument: names})
+        assert limit in failure.detail
+        assert not failure.maybe
 
 
 def test_it_resumes_after_a_killed_sidecar(app, sidecar, bystander, name):

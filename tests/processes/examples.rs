@@ -109,7 +109,7 @@ fn every_replica_runs_a_new_model() -> Result<()> {
 
 /// `deploy/examples/revocations`. A key is removed while the replica has no watch, and the mesh has no tombstone for it.
 #[test]
-#[ignore = "needs Python with httpx: tests/run processes"]
+#[ignore = "needs Python with httptools: tests/run processes"]
 fn a_replica_of_the_revocations_drops_what_was_removed_in_its_absence() -> Result<()> {
     let mesh = Mesh::start(&one_mesh("mesh", profile::primary(), r#"replicas: 1, values: {sources: ["revoked/*"]}"#))?;
     let daemon = mesh.ready()?.remove(0);
@@ -148,7 +148,7 @@ fn a_replica_of_the_revocations_drops_what_was_removed_in_its_absence() -> Resul
 
 /// `deploy/examples/cache`. Two keys change, but only one is invalidated. The other stays cached until a gap.
 #[test]
-#[ignore = "needs Python with httpx: tests/run processes"]
+#[ignore = "needs Python with httptools: tests/run processes"]
 fn a_cache_drops_invalidated_keys_and_is_emptied_at_a_gap() -> Result<()> {
     const BURST: usize = 5_000;
     let spec = "replicas: 1, sidecar: {publish: [cache], subscribe: [cache]}";
@@ -177,7 +177,7 @@ fn a_cache_drops_invalidated_keys_and_is_emptied_at_a_gap() -> Result<()> {
 /// The replica reads both keys during the outage, so it must not return to their old values. That a key which nobody reads
 /// meanwhile stays cached is a case of the tier `sdk`.
 #[test]
-#[ignore = "needs Python with httpx: tests/run processes"]
+#[ignore = "needs Python with httptools: tests/run processes"]
 fn the_example_of_a_cache_reads_its_database_during_an_outage() -> Result<()> {
     let mesh = Mesh::start(&one_mesh("mesh", profile::primary(), "replicas: 1"))?;
     let daemon = mesh.ready()?.remove(0);

@@ -55,7 +55,7 @@ fn the_page_of_the_example_applications_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs curl, and Python with httpx: tests/run processes"]
+#[ignore = "needs curl, and Python with httptools: tests/run processes"]
 fn the_guide_to_messages_works() -> Result<()> {
     follow_guide("overlay-daemon/docs/messages.md", &["## Subscribe", "## Publish", "## Invalidate a cache"])
 }

@@ -13,7 +13,7 @@ pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap_or(Path::new("."))
 }
 
-/// Debian's Python, which has the httpx that the library for Python needs.
+/// Debian's Python, which has the httptools that the library for Python needs.
 pub const SYSTEM_PYTHON: &str = "/usr/bin/python3";
 
 /// The variables with which Python imports the library from the repository, and writes nothing there.

@@ -58,7 +58,7 @@ check_sources() {
     local scripts=(deploy/generate tests/tools/links tests/tools/releases/{record,record-cluster,library})
     need pyflakes3 && check "Python" pyflakes3 deploy tests/processes tests/programs/openapi "${scripts[@]}"
     local mypy=(mypy --cache-dir="$work/mypy" --python-executable="$system_python")
-    need mypy python3-httpx && check "Python's types" "${mypy[@]}" --scripts-are-modules --disallow-untyped-defs \
+    need mypy && check "Python's types" "${mypy[@]}" --scripts-are-modules --disallow-untyped-defs \
         deploy/examples/model "${scripts[@]}"
     need go:golang-go && check "Go" lint_go
     check "one crypto provider" one_crypto_provider

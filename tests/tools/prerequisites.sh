@@ -172,7 +172,7 @@ need_promtool() { is_installed promtool || { need prometheus && need promtool; }
 
 # Other people's programs, which the ignored tests of processes/ use as clients.
 need_clients() {
-    need_promtool && need python3-httpx nginx:nginx-light haproxy curl openssl ip:iproute2 pgrep:procps && need_languages
+    need_promtool && need python3-httptools nginx:nginx-light haproxy curl openssl ip:iproute2 pgrep:procps && need_languages
 }
 
 has_node_20() { node -e 'process.exit(+(parseInt(process.versions.node) < 20))' 2>/dev/null; }
@@ -189,6 +189,16 @@ need_languages() {
     return 1
 }
 
+# Sets OVERLAY_FREE_THREADED_PYTHON. In version 3.14.0, threads that share an OrderedDict crash the interpreter.
+need_free_threaded_python() {
+    local folder=$cache/python-3.14.0t
+    export OVERLAY_FREE_THREADED_PYTHON=${OVERLAY_FREE_THREADED_PYTHON:-$folder/bin/python}
+    [ -x "$OVERLAY_FREE_THREADED_PYTHON" ] || install_from_conda "$folder" 'python=3.14.0=*_cp314t'
+    [ -x "$OVERLAY_FREE_THREADED_PYTHON" ] && return 0
+    fail "$tier: a free-threaded Python is missing: set OVERLAY_FREE_THREADED_PYTHON, or install micromamba, which gets it from conda-forge"
+    return 1
+}
+
 need_root() { # REASON
     [ "$(id -u)" != 0 ] || return 0
     fail "$tier: needs root, $1"
@@ -196,7 +206,7 @@ need_root() { # REASON
 }
 
 need_namespaces() {
-    need_root "for network namespaces" && need ip:iproute2 unshare:util-linux nsenter:util-linux python3-httpx
+    need_root "for network namespaces" && need ip:iproute2 unshare:util-linux nsenter:util-linux python3-httptools
 }
 
 need_cgroups() { need_root "for memory cgroups" && need unshare:util-linux setsid:util-linux mount; }

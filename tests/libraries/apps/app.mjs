@@ -110,6 +110,9 @@ const commands = {
     }
     return events;
   },
+  async discard_events() {
+    for await (const event of open.subscription) void event;
+  },
   async end_iterator() {
     await open.subscription[Symbol.asyncIterator]().return();
   },

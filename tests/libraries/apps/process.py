@@ -35,29 +35,45 @@ def forks_after_closing(name):
     os._exit(0)
 
 
-def forks_during_a_warning(name):
-    """The lock stands for that of stderr, which no fork resets."""
+def fork_while_locked(take_lock_in):
+    """Forks while a thread of the library holds a lock, which stands for one that no fork resets."""
     lock = threading.Lock()
-    is_logging = threading.Event()
+    is_locked = threading.Event()
     is_forking = threading.Event()
-
-    class Handler(logging.Handler):
-        def emit(self, _):
-            with lock:
-                is_logging.set()
-                is_forking.wait()
-                # Lets the fork happen here, unless it waits.
-                has_forked.wait(0.1)
-
     has_forked = threading.Event()
-    logging.getLogger("rustyonions_overlay").addHandler(Handler())
+
+    def hold_lock(*_):
+        with lock:
+            is_locked.set()
+            is_forking.wait()
+            # Lets the fork happen here, unless it waits.
+            has_forked.wait(0.1)
+
     os.register_at_fork(before=is_forking.set, after_in_parent=has_forked.set)
-    Client(token_file="absent").cache(name, str).get("a")
-    is_logging.wait()
+    take_lock_in(hold_lock)
+    is_locked.wait()
     if child := os.fork():
         assert exit_code(child) == 0
     else:
         os._exit(1 if lock.locked() else 0)
+
+
+def forks_during_a_warning(name):
+    def warn(hold_lock):
+        handler = logging.Handler()
+        handler.emit = hold_lock
+        logging.getLogger("rustyonions_overlay").addHandler(handler)
+        Client(token_file="absent").cache(name, str).get("a")
+
+    fork_while_locked(warn)
+
+
+def forks_during_a_name_lookup(name):
+    def look_up(hold_lock):
+        sys.addaudithook(lambda event, _: event == "socket.getaddrinfo" and hold_lock())
+        Client(os.environ["OVERLAY_URL"].replace("127.0.0.1", "localhost")).cache(name, str).get("a")
+
+    fork_while_locked(look_up)
 
 
 def invalidates_at_exit(name):

@@ -54,6 +54,12 @@ class App:
     async def set_pause(self, seconds):
         self.pause = seconds
 
+    async def stay_busy(self):
+        """Each turn of the loop takes long, as in a server under load."""
+        while True:
+            time.sleep(0.2)
+            await asyncio.sleep(0)
+
     async def together(self, calls):
         return await asyncio.gather(*(getattr(self, command["op"])(**options(command)) for command in calls))
 
@@ -94,6 +100,10 @@ class App:
                 break
             events.append(event(waiting.result(), self.subscription))
         return events
+
+    async def discard_events(self):
+        async for _ in self.subscription:
+            pass
 
     async def is_current(self, what):
         return getattr(self, what).current

@@ -1,5 +1,6 @@
 """The application of the suite, with Python's Client. tests/libraries/app.py describes its commands."""
 
+import ctypes
 import os
 import sys
 import threading
@@ -47,6 +48,11 @@ class App:
     def set_pause(self, seconds):
         self.pause = seconds
 
+    def stay_busy(self):
+        """Holds the GIL as several busy threads would, without using a processor."""
+        while True:
+            ctypes.PyDLL(None).usleep(100_000)
+
     def together(self, calls):
         barrier = threading.Barrier(len(calls))
 
@@ -83,6 +89,10 @@ class App:
 
     def next(self, count):
         return [event(each, self.subscription) for _, each in zip(range(count), self.subscription, strict=False)]
+
+    def discard_events(self):
+        for _ in self.subscription:
+            pass
 
     def is_current(self, what):
         return getattr(self, what).current

@@ -1,13 +1,15 @@
 """Starts servers with workers, and asks them."""
 
 import contextlib
+import http.client
+import json
 import os
 import signal
 import subprocess
 import sys
 from pathlib import Path
+from urllib.parse import urlsplit
 
-import httpx
 from first_read import LATE
 from mesh import DEADLINE, free_port, until
 
@@ -47,12 +49,17 @@ def gunicorn(world, sidecar, application, workers, **variables):
 
 def ask(method, url):
     """Waits until the server listens, and returns its answer."""
+    parts = urlsplit(url)
 
     def attempt():
-        with contextlib.suppress(httpx.ConnectError):
-            return httpx.request(method, url, trust_env=False, timeout=DEADLINE).raise_for_status()
+        connection = http.client.HTTPConnection(parts.netloc, timeout=DEADLINE)
+        with contextlib.closing(connection), contextlib.suppress(ConnectionRefusedError):
+            connection.request(method, parts.path or "/")
+            response = connection.getresponse()
+            assert response.status == 200, response.read()
+            return response.read()
 
-    return until(attempt).json()
+    return json.loads(until(attempt))
 
 
 def until_all_workers(url, count, **expected):

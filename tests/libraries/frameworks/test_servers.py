@@ -1,5 +1,6 @@
 """Unchanged web servers for Python on the library."""
 
+import os
 import sys
 import threading
 
@@ -7,7 +8,6 @@ import pytest
 from mesh import DEADLINE, free_port, until
 from servers import ask, assert_all_have_seen, gunicorn, kill, start, until_all_workers
 
-HOOKS = "--py-call-uwsgi-fork-hooks"
 WORKERS = 3
 
 
@@ -37,7 +37,7 @@ def flags(bystander, name):
 
 def uwsgi(world, sidecar, name, *options):
     address = f"127.0.0.1:{free_port()}"
-    usual = ["--master", "--enable-threads", f"--processes={WORKERS}", f"--home={sys.prefix}", "--need-app"]
+    usual = [f"--processes={WORKERS}", f"--home={sys.prefix}", "--need-app"]
     server = start(world, sidecar, ["uwsgi", f"--http-socket={address}", "--module=wsgi", *usual, *options], NAME=name)
     return server, f"http://{address}"
 
@@ -66,17 +66,21 @@ def test_no_worker_of_gunicorn_hangs_if_it_is_forked_while_the_cache_connects(wo
         kill(server)
 
 
-@pytest.mark.parametrize("option", [HOOKS, "--lazy-apps"])
-def test_each_worker_of_uwsgi_has_its_flags_and_a_working_cache(world, sidecar, name, price, flags, option):
-    server, url = uwsgi(world, sidecar, name, option)
+@pytest.mark.parametrize("options", ["--master", "--master --lazy-apps", "--master --py-call-uwsgi-fork-hooks", ""])
+def test_each_worker_of_uwsgi_has_its_flags_and_a_working_cache(world, sidecar, name, price, flags, options):
+    _, url = uwsgi(world, sidecar, name, *options.split())
     check_workers(url, price, sidecar)
-    assert HOOKS.lstrip("-") not in server.log()
 
 
-def test_uwsgi_without_fork_hooks_is_told_the_option_before_it_forks(world, sidecar, name, price):
-    server, _ = uwsgi(world, sidecar, name)
-    until(lambda: "spawned uWSGI worker" in server.log() or server.poll() is not None)
-    assert HOOKS.lstrip("-") in server.log()
+def test_uwsgi_forks_without_a_thread_of_the_library_whatever_the_application_has_used(
+    world, sidecar, name, price, flags
+):
+    witness = sidecar.witness(name)
+    server, url = uwsgi(world, sidecar, name, "--master", "--import=everything")
+    until_all_workers(url, WORKERS)
+    assert len(os.listdir(f"/proc/{server.pid}/task")) == 1
+    until(lambda: len(witness.messages()) == 3)
+    assert [message["data"] for message in witness.messages()] == [["invalidated"], ["published"], "loaded"]
 
 
 def test_two_replicas_of_fastapi_share_invalidations_and_flags(world, sidecar, bystander, price):

@@ -11,11 +11,11 @@ spec:
         overlay.rustyonions.io/sidecar: mesh
     spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
-      # Your own image would contain the program, the library and httpx, and need neither this container nor the volumes.
+      # Your own image would contain the program and its packages, and need neither this container nor the volumes.
       initContainers:
         - name: install
           image: docker.io/library/python:3.13-slim
-          command: ["python", "-m", "pip", "install", "--no-cache-dir", "--target", "/tmp/packages", "httpx<1"]
+          command: ["python", "-m", "pip", "install", "--no-cache-dir", "--target", "/tmp/packages", "httptools<1"]
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -54,11 +54,11 @@ spec:
         overlay.rustyonions.io/sidecar: mesh
     spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
-      # Your own image would contain the program, the library and httpx, and need neither this container nor the volumes.
+      # Your own image would contain the program and its packages, and need neither this container nor the volumes.
       initContainers:
         - name: install
           image: docker.io/library/python:3.13-slim
-          command: ["python", "-m", "pip", "install", "--no-cache-dir", "--target", "/tmp/packages", "httpx<1"]
+          command: ["python", "-m", "pip", "install", "--no-cache-dir", "--target", "/tmp/packages", "httptools<1"]
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -15,6 +15,7 @@ from ._publisher import AsyncPublisher, Publisher, publish_request
 from ._sidecar import READ_TIMEOUT, TIMEOUT, Sidecar
 from ._stream import Follower
 from ._subscription import AsyncSubscription, Subscription
+from ._tracing import trace_headers
 from ._values import Answer, Listing, OnChange, Value
 from ._waiting import Sleeps, Wake, block, suspend
 from ._watch import AsyncWatch, Watch
@@ -54,7 +55,7 @@ class Client(_BaseClient):
         timeout: float = TIMEOUT,
     ) -> str:
         """Publishes bytes, text or JSON. Returns the message's id once the mesh has accepted it."""
-        request = publish_request(topic, *encode(data), message_headers(sender, traceparent), timeout)
+        request = publish_request(topic, *encode(data), _publish_headers(sender, traceparent), timeout)
         return str(self._sidecar.read_json(self._sidecar.send(request))["id"])
 
     def publisher(self, topic: str, *, sender: str | None = None, timeout: float = TIMEOUT) -> Publisher:
@@ -138,7 +139,7 @@ class AsyncClient(_BaseClient):
         timeout: float = TIMEOUT,
     ) -> str:
         """Publishes bytes, text or JSON. Returns the message's id once the mesh has accepted it."""
-        request = publish_request(topic, *encode(data), message_headers(sender, traceparent), timeout)
+        request = publish_request(topic, *encode(data), _publish_headers(sender, traceparent), timeout)
         return str(self._sidecar.read_json(await self._sidecar.send_async(request))["id"])
 
     def publisher(self, topic: str, *, sender: str | None = None, timeout: float = TIMEOUT) -> AsyncPublisher:
@@ -197,7 +198,7 @@ class AsyncClient(_BaseClient):
     async def close(self) -> None:
         """Waits up to 5 s for unsent invalidations, flushes the publishers, and closes all that is open."""
         async with AsyncExitStack() as stack:
-            stack.push_async_callback(self._sidecar.close_async)
+            stack.callback(self._sidecar.close)
             for part in self._sidecar.parts():
                 if isinstance(part, AsyncSubscription):
                     stack.push_async_callback(part.close)
@@ -212,6 +213,11 @@ class AsyncClient(_BaseClient):
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+
+def _publish_headers(sender: str | None, traceparent: str | None) -> dict[str, str]:
+    headers = message_headers(sender, traceparent)
+    return headers if traceparent else headers | trace_headers()
 
 
 def _in_running_loop(on_change: OnChange) -> OnChange:

@@ -1,25 +1,20 @@
 """The connection of a subscription, watch or cache, and the deadline until which it is current."""
 
-import contextlib
 import json
 import os
-import socket
 import time
 from abc import ABC, abstractmethod
-from collections import deque
 from collections.abc import Mapping
 from typing import Any
 
-import httpx
-
-from ._inbox import SILENCE, AsyncInbox, Inbox
+from ._channel import Channel
+from ._inbox import SILENCE, Inbox
+from ._tcp import complete
 
 Event = dict[str, Any]
 
-# An event has at most 6 MiB.
-_MAX_LINE_BYTES = 8 << 20
 # What ends a connection. Another one may work.
-BROKEN = (httpx.RequestError, OSError, ValueError)
+BROKEN = (OSError, ValueError)
 
 
 class Connection:
@@ -58,6 +53,13 @@ class Connection:
         self.has_ended = True
         self.current_until = 0.0
 
+    def remainder(self) -> "Connection":
+        """Returns what stays true after this connection is closed: that its reader is current until the deadline."""
+        remainder = Connection(self.headers, self._deadline)
+        remainder.has_ended = self.has_ended
+        remainder.set_doubt(self.doubt)
+        return remainder
+
     def _renew(self, deadline: float) -> None:
         self._deadline = deadline
         self.current_until = deadline if self.doubt is None and not self.has_ended else 0.0
@@ -82,8 +84,13 @@ class AsyncConnection(Connection, ABC):
     @abstractmethod
     async def read_async(self) -> Event: ...
 
+    def read_waiting(self) -> Event | None:
+        """Returns an event if that needs no waiting. No `read_async` may be running."""
+        return None
+
     @abstractmethod
-    async def close_async(self) -> None: ...
+    def close(self) -> None:
+        """No `read_async` may be running."""
 
 
 class _Lines(Connection):
@@ -93,71 +100,44 @@ class _Lines(Connection):
     has fallen behind keeps its connection, and is current again when it has caught up.
     """
 
-    def __init__(self, response: httpx.Response, inbox: Inbox | AsyncInbox) -> None:
-        super().__init__(response.headers, inbox.stamp + SILENCE)
-        self._response = response
-        self._lines: deque[bytes] = deque()
-        self._partial = b""
+    def __init__(self, channel: Channel, requested: float) -> None:
+        super().__init__(channel.reader.response.headers, requested + SILENCE)
+        self._socket = channel.socket
+        self._inbox = Inbox(channel, requested)
         # When the reader has found its deadline passed. It must catch up with that time, or `current` would flap.
         self._lapsed_at: float | None = None
 
-    def _add(self, chunk: bytes | None) -> None:
-        if chunk is None:
-            raise ConnectionError("the sidecar has ended the response")
-        *lines, self._partial = (self._partial + chunk).split(b"\n")
-        self._lines.extend(lines)
-        if len(self._partial) > _MAX_LINE_BYTES:
-            raise ValueError("an event is too long")
-
-    def _take(self, inbox: Inbox | AsyncInbox) -> Event:
-        event: Event = json.loads(self._lines.popleft())
-        if inbox.has_ended:
+    def _take(self) -> Event:
+        line, stamp = self._inbox.take()
+        event: Event = json.loads(line)
+        if self._inbox.end:
             self.expire()
         if self._lapsed_at is None and (now := time.monotonic()) >= self._deadline:
             self._lapsed_at = now
-        if self._lapsed_at is None or inbox.stamp >= self._lapsed_at:
+        if self._lapsed_at is None or stamp >= self._lapsed_at:
             self._lapsed_at = None
-            self._renew(inbox.stamp + SILENCE)
+            self._renew(stamp + SILENCE)
         return event
-
-
-class HttpConnection(_Lines, SyncConnection):
-    def __init__(self, response: httpx.Response, requested: float) -> None:
-        self._inbox = Inbox(response.extensions["network_stream"], requested)
-        self._chunks = response.iter_raw()
-        super().__init__(response, self._inbox)
-
-    def read(self) -> Event:
-        while not self._lines:
-            self._add(next(self._chunks, None))
-        self._inbox.read_ahead()
-        return self._take(self._inbox)
-
-    def interrupt(self) -> None:
-        self.expire()
-        if not self.is_inherited:
-            with contextlib.suppress(OSError):
-                self._response.extensions["network_stream"].get_extra_info("socket").shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         self.expire()
-        if not self.is_inherited:
-            self._response.close()
+        self._socket.close()
+
+
+class HttpConnection(_Lines, SyncConnection):
+    def read(self) -> Event:
+        complete(self._inbox.wait_for_line())
+        return self._take()
+
+    def interrupt(self) -> None:
+        self.expire()
+        self._socket.interrupt()
 
 
 class AsyncHttpConnection(_Lines, AsyncConnection):
-    def __init__(self, response: httpx.Response, requested: float) -> None:
-        self._inbox = AsyncInbox(response.extensions["network_stream"], requested)
-        self._chunks = response.aiter_raw()
-        super().__init__(response, self._inbox)
-
     async def read_async(self) -> Event:
-        while not self._lines:
-            self._add(await anext(self._chunks, None))
-        await self._inbox.read_ahead()
-        return self._take(self._inbox)
+        await self._inbox.wait_for_line()
+        return self._take()
 
-    async def close_async(self) -> None:
-        self.expire()
-        if not self.is_inherited:
-            await self._response.aclose()
+    def read_waiting(self) -> Event | None:
+        return self._take() if self._inbox.has_line() else None

@@ -51,7 +51,7 @@ def plain(name: str) -> str:
 
 
 def segment(name: str) -> str:
-    """A topic or key as one segment of a path. httpx would resolve the segments `.` and `..`."""
+    """A topic or key as one segment of a path. A proxy would resolve the segments `.` and `..`."""
     return quote(name, safe="").replace(".", "%2E")
 
 

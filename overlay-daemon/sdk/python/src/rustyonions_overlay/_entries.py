@@ -10,8 +10,7 @@ from dataclasses import dataclass, field
 from time import monotonic
 from typing import Any, Generic, TypeVar
 
-import httpx
-
+from ._atomic import Counter, atomic_ordered_dict
 from ._connection import Connection, Event
 from ._relay import HEARTBEAT_LIFETIME, is_heartbeat
 from ._sidecar import TIMEOUT, OverlayError, Request, Sidecar
@@ -101,18 +100,18 @@ class Entries(Follower, Generic[V]):
         self._needs_heartbeats = require_relay and not sidecar.is_in_memory
         # Until when the last heartbeat counts.
         self._vouched_until = -math.inf if self._needs_heartbeats else math.inf
-        self._entries: OrderedDict[str, Entry[V]] = OrderedDict()
+        self._entries: OrderedDict[str, Entry[V]] = atomic_ordered_dict()
         self._flights: dict[str, _Flight[V]] = {}
         # Orders the misses. It is never held during a load. It is reentrant, because the garbage collector may end an
         # abandoned task's load in a thread that holds it.
         self._lock = threading.RLock()
-        self._hits = 0
-        self._misses = 0
-        self._bypassed = 0
+        self._hits = Counter()
+        self._misses = Counter()
+        self._bypassed = Counter()
 
     @property
     def stats(self) -> CacheStats:
-        return CacheStats(self._hits, self._misses, self._bypassed)
+        return CacheStats(self._hits.value, self._misses.value, self._bypassed.value)
 
     @property
     def current(self) -> bool:
@@ -133,12 +132,9 @@ class Entries(Follower, Generic[V]):
         return stream_request("/messages", [("topic", self._topic), ("after", self._position)], TIMEOUT, self.closed)
 
     def handle_failure(self, error: Exception) -> None:
-        if isinstance(error, OverlayError):
-            # After a rollback, the sidecar may not understand the position.
-            may_resume = error.status != 400
-        else:
-            # An event that can't be handled would come again and again.
-            may_resume = isinstance(error, httpx.RequestError | OSError)
+        # After a rollback, the sidecar may not understand the position. An event that can't be handled would come
+        # again and again.
+        may_resume = error.status != 400 if isinstance(error, OverlayError) else isinstance(error, OSError)
         if not may_resume:
             self._position = ""
 
@@ -179,7 +175,7 @@ class Entries(Follower, Generic[V]):
         if keys is None:
             # Unlike `clear`, this is atomic even if values have finalizers.
             self._flights = {}
-            self._entries = OrderedDict()
+            self._entries = atomic_ordered_dict()
         for key in keys or ():
             self._flights.pop(key, None)
             self._entries.pop(key, None)
@@ -197,16 +193,16 @@ class Entries(Follower, Generic[V]):
         except KeyError:
             # It has just been dropped or evicted.
             return None
-        self._hits += 1
+        self._hits.increment()
         return entry
 
     def bypass(self, key: str) -> Load[V] | None:
         """Call it when there is no hit. Returns a load that nobody shares, unless the cache is current."""
         self.start()
         if self.current:
-            self._misses += 1
+            self._misses.increment()
             return None
-        self._bypassed += 1
+        self._bypassed.increment()
         return self._begin_bypass(key)
 
     def share(self, key: str, wake: Wake) -> Sleeps[Entry[V] | Load[V]]:

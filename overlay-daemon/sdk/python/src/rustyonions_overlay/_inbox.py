@@ -1,197 +1,128 @@
-"""Reads a stream's socket ahead of the application, and finds out how old its bytes can be."""
+"""Reads a stream's socket ahead of the application, and finds out how old its lines can be."""
 
-import asyncio
-import math
-import socket
+import itertools
 import time
 from collections import deque
-from dataclasses import dataclass
-from typing import Any
 
-import httpcore
+from ._channel import Channel
+from ._tcp import READ_BYTES
 
 # A reader is current for so long after the stamp of its last line, and reconnects after so long without a byte. The
 # sidecar sends at least one line each second.
 SILENCE = 5.0
 
-_MAX_BYTES = 1 << 20
-# This is what asyncio takes from a socket at once, so that nothing stays in a buffer in between.
-_READ_BYTES = 256 << 10
+# Reading pauses while lines of this length wait for the application.
+_MAX_UNREAD = 1 << 20
+# An event has at most 6 MiB.
+_MAX_LINE_BYTES = 8 << 20
 # The shortest pause between two reads ahead.
 _READ_AHEAD_PAUSE = 0.05
-# One read of TLS records delays the first of them for at most so long.
-_RECORDS_TIMEOUT = 0.25
-_SOCKET_ERRORS = (httpcore.NetworkError, httpcore.TimeoutException, OSError)
+# One round of reads delays its first line for about so long at most.
+_ROUND_TIME = 0.1
+# The sidecar's socket holds at most 128 KiB that are unsent, and a TCP window has 64 KiB or more. So what the sidecar
+# wrote before we emptied our socket has arrived when we have emptied it twice more.
+_DRAINS = 3
 
 
-@dataclass(slots=True)
-class _Chunk:
-    data: bytes
-    stamp: float
+class Inbox:
+    """The lines of a response that wait for their reader.
 
-
-class _BaseInbox:
-    """Takes the place of the `read` method of httpx's network stream: above it, buffers hide when bytes have arrived.
-
-    Each chunk gets a *stamp*: the last time, before the chunk was read, at which the socket was found empty. So the
-    sidecar was alive after the stamp, and whatever it wrote before the stamp precedes the chunk. While the inbox is
-    full, the socket is not read, and so the stamps stay behind.
+    Each line gets a *stamp*: a time before the line was read, such that all that the sidecar wrote before it precedes
+    the line. Usually, it is when the socket was last found empty. While the inbox is full, the socket is not read, and
+    so the stamps stay behind.
     """
 
-    def __init__(self, network_stream: Any, requested: float) -> None:
-        # The stamp of the last chunk that httpx has got.
-        self.stamp = requested
-        self._network_stream = network_stream
-        self._read_socket = network_stream.read
-        self._socket = network_stream.get_extra_info("socket")
-        self._is_tls = network_stream.get_extra_info("ssl_object") is not None
-        self._found_empty = requested
-        self._was_read_small = False
-        self._chunks: deque[_Chunk] = deque()
-        self._bytes = 0
+    def __init__(self, channel: Channel, requested: float) -> None:
+        """`requested` is a time before the sidecar got the request."""
+        self._lines: deque[tuple[str, float]] = deque()
+        # Why no more lines will arrive. The reader gets it after the others.
+        self.end: OSError | ValueError | None = None
+        self._channel = channel
+        self._unread = 0
+        self._partial = bytearray()
+        self._stamp = requested
+        # When the last rounds have emptied the socket, if all of them have.
+        self._drains: deque[float] = deque(maxlen=_DRAINS)
         self._read_ahead_at = 0.0
-        # The end of the connection, which httpx learns of after the chunks.
-        self._end: Exception | bytes | None = None
+        self._add(None)
 
-    @property
-    def has_ended(self) -> bool:
-        return self._end is not None
+    def has_line(self) -> bool:
+        """It doesn't wait for the sidecar."""
+        if not self._lines:
+            self._read_round()
+        return bool(self._lines)
 
-    def _is_read_ahead_due(self) -> bool:
-        return time.monotonic() >= self._read_ahead_at and self._bytes < _MAX_BYTES and self._end is None
+    async def wait_for_line(self) -> None:
+        while not self.has_line():
+            if self.end:
+                raise self.end
+            self._add(await self._channel.socket.receive(time.monotonic() + SILENCE))
 
-    def _is_readable(self, now: float) -> bool:
-        """`now` must be from before the call, since this thread may lose the processor at any point."""
-        if self._network_stream.get_extra_info("is_readable"):
-            return True
-        self._found_empty = now
-        return False
+    def take(self) -> tuple[str, float]:
+        """Returns a line that is waiting, and its stamp. It doesn't wait for the sidecar."""
+        if time.monotonic() >= self._read_ahead_at:
+            self._read_round()
+        line = self._lines.popleft()
+        self._unread -= len(line[0])
+        return line
 
-    def _add(self, data: bytes, stamp: float) -> int:
-        if data:
-            self._chunks.append(_Chunk(data, stamp))
-            self._bytes += len(data)
-        else:
-            self._end = data
-        return len(data)
-
-    def _has_more_records(self) -> bool:
-        """With TLS, a call returns only one record, however much is waiting. So a read consists of several calls."""
-        return self._is_tls and not self.has_ended and bool(self._network_stream.get_extra_info("is_readable"))
-
-    def _judge_read(self, size: float, began: float) -> None:
-        """Two small reads in a row count as finding the socket empty.
-
-        Among busy threads, each system call takes so long that the socket of a lively topic is never empty. One small
-        read proves nothing, since a closed TCP window may have blocked the sidecar. But then the sidecar fills the
-        window again, and the next read is large.
-        """
-        if self.has_ended:
-            return
-        receive_buffer = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
-        is_small = size < min(receive_buffer // 4, _READ_BYTES // 2)
-        if is_small and self._was_read_small:
-            self._found_empty = began
-        self._was_read_small = is_small
-
-    def _pause_reading_ahead(self, began: float) -> None:
-        """Leaves most of the time to the application, even if system calls are slow."""
+    def _read_round(self) -> None:
+        """Reads until the socket is empty, the inbox is full, or the round's time is over."""
+        began = time.monotonic()
+        while not self.end:
+            if self._unread >= _MAX_UNREAD:
+                self._drains.clear()
+                break
+            # This thread may lose the processor at any point, so the time must be from before the read.
+            now = time.monotonic()
+            try:
+                data = self._channel.socket.receive_now()
+            except OSError as error:
+                self.end = error
+                break
+            if data is None:
+                self._stamp = now
+                self._drains.clear()
+                break
+            self._add(data)
+            if time.monotonic() >= began + _ROUND_TIME:
+                self._note_slow_round(len(data), now)
+                break
+        # Leaves most of the time to the application, even if system calls are slow.
         now = time.monotonic()
         self._read_ahead_at = now + max(_READ_AHEAD_PAUSE, 2 * (now - began))
 
-    def _take(self) -> bytes:
-        if not self._chunks:
-            if isinstance(self._end, Exception):
-                raise self._end
-            return b""
-        chunk = self._chunks.popleft()
-        self._bytes -= len(chunk.data)
-        self.stamp = chunk.stamp
-        return chunk.data
+    def _note_slow_round(self, last_size: int, last_began: float) -> None:
+        """Among busy threads, each system call takes so long that a read of a lively topic always returns something."""
+        if last_size == READ_BYTES:
+            self._drains.clear()
+            return
+        self._drains.append(last_began)
+        if len(self._drains) == _DRAINS:
+            self._stamp = self._drains[0]
 
-
-class Inbox(_BaseInbox):
-    """The inbox of a stream that a thread reads."""
-
-    def __init__(self, network_stream: Any, requested: float) -> None:
-        super().__init__(network_stream, requested)
-        network_stream.read = self._read
-
-    def read_ahead(self) -> None:
-        """Call it before each line. It doesn't wait for the sidecar."""
-        if self._is_read_ahead_due():
-            self._fill(may_wait=False)
-
-    def _read(self, max_bytes: int, timeout: float | None = None) -> bytes:
-        if not self._chunks and not self.has_ended:
-            self._fill(may_wait=True)
-        return self._take()
-
-    def _fill(self, *, may_wait: bool) -> None:
-        began = time.monotonic()
+    def _add(self, data: bytes | None) -> None:
+        """Takes what a read has returned. With None, it takes only what came together with the response's head."""
+        reader = self._channel.reader
         try:
-            if self._is_readable(began) or may_wait:
-                self._judge_read(self._read_waiting_bytes(), began)
-        except _SOCKET_ERRORS as error:
-            self._end = error
-        self._pause_reading_ahead(time.monotonic() if may_wait else began)
+            try:
+                if data is not None:
+                    self._channel.feed(data)
+            finally:
+                self._split(reader.take_body())
+            if reader.is_complete:
+                raise ConnectionError("the sidecar has ended the response")
+        except (OSError, ValueError) as error:
+            self.end = error
 
-    def _read_waiting_bytes(self) -> float:
-        """Returns their number, or infinity if it has left some."""
-        size = self._read_once()
-        deadline = time.monotonic() + _RECORDS_TIMEOUT
-        while self._has_more_records():
-            if size >= _READ_BYTES or time.monotonic() >= deadline:
-                return math.inf
-            size += self._read_once()
-        return size
-
-    def _read_once(self) -> int:
-        return self._add(self._read_socket(_READ_BYTES, SILENCE), self._found_empty)
-
-
-class AsyncInbox(_BaseInbox):
-    """The inbox of a stream that a task reads."""
-
-    def __init__(self, network_stream: Any, requested: float) -> None:
-        super().__init__(network_stream, requested)
-        network_stream.read = self._read
-        self._newest_stamp = requested
-
-    async def read_ahead(self) -> None:
-        """Call it before each line. It doesn't wait for the sidecar."""
-        if self._is_read_ahead_due():
-            await self._fill(may_wait=False)
-
-    async def _read(self, max_bytes: int, timeout: float | None = None) -> bytes:
-        if not self._chunks and not self.has_ended:
-            await self._fill(may_wait=True)
-        return self._take()
-
-    async def _fill(self, *, may_wait: bool) -> None:
-        began = time.monotonic()
-        try:
-            if self._is_readable(began) or may_wait:
-                self._judge_read(await self._read_waiting_bytes(), began)
-        except _SOCKET_ERRORS as error:
-            self._end = error
-        self._pause_reading_ahead(time.monotonic() if may_wait else began)
-
-    async def _read_waiting_bytes(self) -> float:
-        """Returns their number, or infinity if it has left some."""
-        size = await self._read_once()
-        deadline = time.monotonic() + _RECORDS_TIMEOUT
-        while self._has_more_records():
-            if size >= _READ_BYTES or time.monotonic() >= deadline:
-                return math.inf
-            size += await self._read_once()
-        return size
-
-    async def _read_once(self) -> int:
-        """Bytes that come without a turn of the loop were in the buffer of TLS, and are as old as the previous ones."""
-        has_turned = asyncio.Event()
-        asyncio.get_running_loop().call_soon(has_turned.set)
-        data: bytes = await self._read_socket(_READ_BYTES, SILENCE)
-        if has_turned.is_set():
-            self._newest_stamp = self._found_empty
-        return self._add(data, self._newest_stamp)
+    def _split(self, body: bytes) -> None:
+        last_break = body.rfind(b"\n")
+        if last_break >= 0:
+            self._partial += body[:last_break]
+            lines = self._partial.decode().split("\n")
+            self._partial.clear()
+            self._lines.extend(zip(lines, itertools.repeat(self._stamp)))
+            self._unread += sum(map(len, lines))
+        self._partial += body[last_break + 1 :]
+        if len(self._partial) > _MAX_LINE_BYTES:
+            raise ValueError("an event is too long")

@@ -16,9 +16,8 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from urllib.parse import parse_qs, unquote
 
-import httpx
-
 from ._connection import AsyncConnection, Event, SyncConnection
+from ._http import Response
 from ._process import PerProcess
 from ._sidecar import OverlayError, Request, Sidecar
 from ._subscription import GAP, POSITION
@@ -95,9 +94,6 @@ class _Stream(SyncConnection, AsyncConnection):
     def close(self) -> None:
         self.interrupt()
 
-    async def close_async(self) -> None:
-        self.interrupt()
-
 
 @dataclass(frozen=True, slots=True)
 class _Value:
@@ -138,7 +134,7 @@ class _Exchange:
         self._messages = 0
         self._state = {"current": True, "complete": True, "remembers_since": _time_in(0)}
 
-    def answer(self, request: Request) -> httpx.Response:
+    def answer(self, request: Request) -> Response:
         path, query = _parse(request)
         _, resource, *rest = path.split("/")
         name = unquote(rest[0]) if rest else None
@@ -154,7 +150,7 @@ class _Exchange:
                 response = self._set(name, request, query)
             else:
                 self._remove(name, "delete")
-                response = httpx.Response(204)
+                response = Response(204)
             streams = list(self._streams)
         for stream in streams:
             stream.wait_until_handled()
@@ -180,7 +176,7 @@ class _Exchange:
         stream.add(json.dumps({"type": POSITION, "data": {"current": True}, "overlayposition": position}))
         return stream
 
-    def _publish(self, topic: str, request: Request) -> httpx.Response:
+    def _publish(self, topic: str, request: Request) -> Response:
         self._messages += 1
         content_type = request.headers["Content-Type"]
         event: Event = {
@@ -199,7 +195,7 @@ class _Exchange:
         else:
             event["data_base64"] = base64.b64encode(request.body).decode()
         self._deliver(topic, event, to_watches=False)
-        return httpx.Response(200, json={"id": event["id"]})
+        return Response.of_json({"id": event["id"]})
 
     def _deliver(self, name: str, event: Event, *, to_watches: bool) -> None:
         line = json.dumps(event)
@@ -218,18 +214,18 @@ class _Exchange:
         stream.add(json.dumps({"type": "synced"} | self._state), is_initial=True)
         return stream
 
-    def _list(self, names: list[str]) -> httpx.Response:
-        return httpx.Response(200, json=self._state | {"values": self._matching(names)})
+    def _list(self, names: list[str]) -> Response:
+        return Response.of_json(self._state | {"values": self._matching(names)})
 
-    def _get(self, key: str) -> httpx.Response:
+    def _get(self, key: str) -> Response:
         value = self._values.get(key)
         if value is None:
-            return httpx.Response(404, headers={"Overlay-Current": "true"})
+            return Response(404, headers={"Overlay-Current": "true"})
         headers = {"Overlay-Current": "true", "Overlay-Version": value.version, "Content-Type": value.content_type}
         headers["Overlay-Expires"] = value.expires_text
-        return httpx.Response(200, headers=headers, content=value.content)
+        return Response(200, headers=headers, content=value.content)
 
-    def _set(self, key: str, request: Request, query: Query) -> httpx.Response:
+    def _set(self, key: str, request: Request, query: Query) -> Response:
         self._versions += 1
         ttl = int(query["ttl"][0].removesuffix("ms")) / 1000 if "ttl" in query else math.inf
         version = f"{self._versions:032x}"
@@ -237,7 +233,7 @@ class _Exchange:
         self._values[key] = value
         self._next_expiry = min(self._next_expiry, value.expires)
         self._deliver(key, {"type": "set"} | value.members(key), to_watches=True)
-        return httpx.Response(200, json={"version": value.version})
+        return Response.of_json({"version": value.version})
 
     def _remove(self, key: str, cause: str) -> None:
         if self._values.pop(key, None):
@@ -274,10 +270,10 @@ class InMemorySidecar(Sidecar):
             raise OverlayError("the client is closed")
         return self._exchange.get()
 
-    def send(self, request: Request) -> httpx.Response:
+    def send(self, request: Request) -> Response:
         return self._open_exchange().answer(request)
 
-    async def send_async(self, request: Request) -> httpx.Response:
+    async def send_async(self, request: Request) -> Response:
         # Other tasks get their turn, as during a real request.
         await asyncio.sleep(0)
         return self.send(request)

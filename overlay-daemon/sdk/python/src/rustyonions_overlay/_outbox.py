@@ -11,10 +11,11 @@ from dataclasses import dataclass, field
 from json.encoder import encode_basestring
 
 from ._encoding import JSON, segment
-from ._process import LibraryThread, PerProcess
+from ._process import PerProcess
 from ._publisher import publish_request
-from ._sidecar import REFUSAL_PAUSE, OverlayError, Request, Sidecar
+from ._sidecar import REFUSAL_PAUSE, ForkError, OverlayError, Request, Sidecar
 from ._waiting import Sleeps, Wake, block
+from ._worker import Worker
 
 _MAX_KEYS = 100_000
 _MAX_BYTES = 16 << 20
@@ -68,6 +69,7 @@ class Outbox:
         self._in_flight: _Message | None = None
         self._queue: deque[_Message] = deque()
         self._queued_keys: dict[bytes, _Message] = {}
+        self._worker = Worker("overlay-invalidations")
         self._is_running = False
         # Why the message in flight has not been accepted so far.
         self._failure: OverlayError | None = None
@@ -167,21 +169,19 @@ class Outbox:
         return self._queue[0]
 
     def _start(self) -> bool:
-        """Returns false if the caller must send for itself: some versions of Python start no thread in `atexit`."""
+        """Returns false if the caller must send for itself."""
         if self._is_running:
             return True
         self._is_running = True
         _sending.get().add(self)
-        try:
-            LibraryThread(target=self._run, args=[math.inf], name="overlay-invalidations", daemon=True).start()
-        except RuntimeError:
-            return False
-        return True
+        return self._worker.submit(lambda: self._run(math.inf))
 
     def _run(self, deadline: float) -> None:
-        while message := self._next(deadline):
+        while not self._worker.is_inherited and (message := self._next(deadline)):
             try:
                 self._sidecar.read_json(self._sidecar.send(self._request(message, deadline)))
+            except ForkError:
+                return
             except OverlayError as error:
                 self._handle_failure(message, error)
             except Exception as error:

@@ -1,57 +1,105 @@
-"""The connections of one event loop."""
+"""The connections that one client has in one process."""
 
-import asyncio
 import contextlib
 import ssl
+import time
+from collections import deque
 
-import httpx
+from ._channel import Channel
+from ._http import Address
+from ._tcp import Endpoint, Socket
 
 _MAX_IDLE = 16
+# A router may have forgotten a connection that was idle for more seconds, and would drop its packets in silence.
+_MAX_IDLE_TIME = 5.0
 
 
-class AsyncPool:
-    """Gives each request a transport of its own, which has one connection.
+class Pool:
+    """Keeps a few idle channels of one kind, for any thread.
 
-    If a request is cancelled between connecting and sending, httpx's pool keeps its connection for ever, and never uses
-    it. A transport that nobody shares can be closed as a whole.
+    Callers bound the number of busy channels. With a limit here, slow requests would block all others.
     """
 
-    def __init__(self, tls: ssl.SSLContext) -> None:
-        self.loop = asyncio.get_running_loop()
+    def __init__(self, kind: type[Socket], address: Address, tls: ssl.SSLContext | None) -> None:
+        self._kind = kind
+        self._address = address
         self._tls = tls
-        self._idle: list[httpx.AsyncHTTPTransport] = []
-        self._busy: set[httpx.AsyncHTTPTransport] = set()
+        self._idle: deque[Channel] = deque()
+        self._busy: set[Socket] = set()
         self._is_closed = False
 
-    async def exchange(self, request: httpx.Request, *, is_stream: bool) -> httpx.Response:
-        """Reads the body too, unless it is a stream's. Closing that response closes its connection."""
-        transport = self._idle.pop() if self._idle else httpx.AsyncHTTPTransport(verify=self._tls)
-        self._busy.add(transport)
-        try:
-            response = await transport.handle_async_request(request)
-            if is_stream and response.is_success:
-                return response
-            await response.aread()
-        except BaseException:
-            await _close(transport)
-            raise
-        finally:
-            self._busy.discard(transport)
-        if len(self._idle) < _MAX_IDLE and not self._is_closed:
-            self._idle.append(transport)
-        else:
-            await _close(transport)
-        return response
+    async def take(self, deadline: float) -> Channel:
+        """The caller passes the channel to `put_back`, `discard` or `detach`."""
+        while channel := self._pop_idle():
+            if _is_fresh(channel):
+                self._lend(channel.socket)
+                return channel
+            channel.socket.close()
+        *first, last = await self._kind.resolve(self._address.host, self._address.port, deadline)
+        # An address that never answers must leave time for the next.
+        for endpoint in first:
+            now = time.monotonic()
+            with contextlib.suppress(OSError):
+                return await self._open(endpoint, now + (deadline - now) / 2, deadline)
+        return await self._open(last, deadline, deadline)
 
-    async def close(self) -> None:
+    def put_back(self, channel: Channel) -> None:
+        if not channel.reader.is_reusable or len(self._idle) >= _MAX_IDLE:
+            self.discard(channel)
+            return
+        self.detach(channel)
+        self._idle.append(channel)
+        if self._is_closed:
+            self.close()
+
+    def discard(self, channel: Channel) -> None:
+        self.detach(channel)
+        channel.socket.close()
+
+    def detach(self, channel: Channel) -> None:
+        """From now on, the caller owns the channel."""
+        self._busy.discard(channel.socket)
+
+    def close(self) -> None:
+        """Ends the requests that are under way, too."""
         self._is_closed = True
-        transports = [*self._idle, *self._busy]
-        self._idle.clear()
-        for transport in transports:
-            await _close(transport)
+        while channel := self._pop_idle():
+            channel.socket.close()
+        for socket in self._busy.copy():
+            socket.interrupt()
+
+    def _pop_idle(self) -> Channel | None:
+        try:
+            return self._idle.pop()
+        except IndexError:
+            return None
+
+    def _lend(self, socket: Socket) -> None:
+        self._busy.add(socket)
+        if self._is_closed:
+            socket.interrupt()
+
+    async def _open(self, endpoint: Endpoint, connect_deadline: float, deadline: float) -> Channel:
+        family, address = endpoint
+        channel = Channel(self._kind(family))
+        try:
+            self._lend(channel.socket)
+            await channel.socket.connect(address, connect_deadline)
+            if self._is_closed:
+                raise ConnectionError("the client is closed")
+            if self._tls:
+                await channel.start_tls(self._tls, self._address, deadline)
+        except BaseException:
+            self.discard(channel)
+            raise
+        return channel
 
 
-async def _close(transport: httpx.AsyncHTTPTransport) -> None:
-    # httpx 0.23 closes its connections, and then raises if a request has yet to release one.
-    with contextlib.suppress(RuntimeError):
-        await transport.aclose()
+def _is_fresh(channel: Channel) -> bool:
+    if time.monotonic() > channel.last_used + _MAX_IDLE_TIME or not channel.socket.is_usable_here:
+        return False
+    # All that can arrive on an idle connection is its end.
+    try:
+        return channel.socket.receive_now() is None
+    except OSError:
+        return False

@@ -1,25 +1,24 @@
-"""Forks: the state that a child must not share, and threads that must not leave it a lock."""
+"""Forks: the state and the sockets that a child must not share, and threads that must not leave it a lock."""
 
-import codecs
+import contextlib
 import logging
 import os
+import socket
 import sys
 import threading
-from collections.abc import Callable
+import time
+import weakref
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
 T = TypeVar("T")
 
 log = logging.getLogger("rustyonions_overlay")
 
-# Python imports a codec at its first use. If one of our threads did that during a fork, the child would inherit the
-# module's lock, and hang at its own first request.
-for _codec in ("ascii", "idna", "latin-1"):
-    codecs.lookup(_codec)
-
-_UWSGI_OPTION = "py-call-uwsgi-fork-hooks"
-# A fork and a log record wait for each other for at most so long, because a log handler may do anything.
-_LOG_TIMEOUT = 1.0
+# A fork and the sections that delay it wait for each other for at most so long. A log handler may do anything, and a
+# name lookup that takes longer is waiting for the network, during which it holds no lock.
+_FORK_DELAY = 2.0
 
 
 class PerProcess(Generic[T]):
@@ -38,57 +37,115 @@ class PerProcess(Generic[T]):
         return self._states.setdefault(os.getpid(), self._create())
 
 
-_logging = PerProcess(threading.RLock)
+@dataclass
+class _Process:
+    # A fork holds it, so that no section begins.
+    gate: "threading.RLock" = field(default_factory=lambda: threading.RLock())
+    # Each running section holds its own lock. All locks are reentrant, since a log handler may fork.
+    sections: "set[threading.RLock]" = field(default_factory=set)
+    sockets: "weakref.WeakSet[socket.socket]" = field(default_factory=weakref.WeakSet)
+
+
+_process = PerProcess(_Process)
+# What the thread that forks passes from one hook to the next.
 _forking = threading.local()
 
 
-def warn(text: str, error: BaseException | None = None) -> None:
-    """Logs a warning, or an error with its traceback. A fork waits for it, or the child's stderr could stay locked."""
-    lock = _logging.get()
-    is_locked = lock.acquire(timeout=_LOG_TIMEOUT)
-    try:
-        log.log(logging.ERROR if error else logging.WARNING, "%s", text, exc_info=error)
-    finally:
-        if is_locked:
-            lock.release()
+@contextlib.contextmanager
+def delaying_forks() -> Iterator[None]:
+    """Surrounds a call that takes a lock which no fork resets, such as that of stderr or of name lookups."""
+    process = _process.get()
+    section = threading.RLock()
+    with section:
+        try:
+            has_gate = process.gate.acquire(timeout=_FORK_DELAY)
+            process.sections.add(section)
+            if has_gate:
+                process.gate.release()
+            yield
+        finally:
+            process.sections.discard(section)
+
+
+def hide_from_children(connection: socket.socket) -> None:
+    """Makes each use of the socket fail in a forked process.
+
+    Under gevent and eventlet, threads are greenlets, and go on in a child. They would read what the parent waits for.
+    """
+    _process.get().sockets.add(connection)
 
 
 def _before_fork() -> None:
-    _forking.is_locked = _logging.get().acquire(timeout=_LOG_TIMEOUT)
+    process = _forking.parent = _process.get()
+    deadline = time.monotonic() + _FORK_DELAY
+    _forking.has_gate = process.gate.acquire(timeout=_FORK_DELAY)
+    for section in process.sections.copy():
+        if section.acquire(timeout=max(deadline - time.monotonic(), 0)):
+            section.release()
 
 
 def _after_fork_in_parent() -> None:
-    if vars(_forking).pop("is_locked", False):
-        _logging.get().release()
+    if vars(_forking).pop("has_gate", False):
+        _process.get().gate.release()
+
+
+def _after_fork_in_child() -> None:
+    parent: _Process | None = vars(_forking).pop("parent", None)
+    descriptors = [connection.fileno() for connection in parent.sockets] if parent else []
+    if not descriptors:
+        return
+    # A pipe without a writer takes each socket's place, and wakes whoever waits for it. If we closed the descriptor,
+    # such a greenlet could go on with another file that has got its number.
+    dead_end, writer = os.pipe()
+    os.close(writer)
+    for descriptor in descriptors:
+        if descriptor >= 0:
+            os.dup2(dead_end, descriptor, inheritable=False)
+    os.close(dead_end)
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_before_fork, after_in_parent=_after_fork_in_parent)
+    os.register_at_fork(before=_before_fork, after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child)
+
+
+def warn(text: str, error: BaseException | None = None) -> None:
+    """Logs a warning, or an error with its traceback."""
+    with delaying_forks():
+        log.log(logging.ERROR if error else logging.WARNING, "%s", text, exc_info=error)
 
 
 class LibraryThread(threading.Thread):
     """A thread of this library. Whatever code of the application runs in it is a callback."""
 
-    def start(self) -> None:
-        _check_uwsgi()
-        super().start()
+    def run(self) -> None:
+        pid = os.getpid()
+        super().run()
+        # A greenlet has gone on in a forked process. `threading` has forgotten it there, and would raise at its end.
+        if os.getpid() != pid and self is not threading.main_thread():
+            threading.Event().wait()
 
 
-_is_uwsgi_checked = False
+def may_leave_threads() -> bool:
+    """Whether a thread may outlast the call that starts it. That is false in the process from which uWSGI forks.
 
-
-def _check_uwsgi() -> None:
-    """By default, uWSGI forks without taking the GIL. A worker hangs if one of the master's threads had it."""
-    global _is_uwsgi_checked
-    if _is_uwsgi_checked:
-        return
-    _is_uwsgi_checked = True
+    uWSGI calls none of Python's hooks, so a worker hangs if another thread had the GIL at the fork, or waited for it.
+    """
     # The server provides this module before it loads the application.
     uwsgi = sys.modules.get("uwsgi")
     if uwsgi is None or not hasattr(uwsgi, "opt") or uwsgi.worker_id() != 0:
-        return
-    if uwsgi.opt.get(_UWSGI_OPTION, b"no") in (b"0", b"false", b"no", b"off", b"n"):
-        warn(
-            "this library starts a thread before uWSGI forks, so workers may hang: "
-            f"set uWSGI's option {_UWSGI_OPTION} (2.0.21 or newer), or lazy-apps"
-        )
+        return True
+    # Without a master, this process forks the other workers, and then becomes the first.
+    is_parent: bool = uwsgi.masterpid() == os.getpid() if uwsgi.masterpid() else uwsgi.numproc > 1
+    return not is_parent
+
+
+def start_thread(name: str, run: Callable[[], None], *, daemon: bool) -> LibraryThread | None:
+    """Returns None if the caller must do the work itself. Some versions of Python start no thread in `atexit`."""
+    if not may_leave_threads():
+        return None
+    thread = LibraryThread(target=run, name=name, daemon=daemon)
+    try:
+        thread.start()
+    except RuntimeError:
+        return None
+    return thread

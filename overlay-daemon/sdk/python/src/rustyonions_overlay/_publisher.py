@@ -1,14 +1,17 @@
 """Publishes on one topic in the order of the calls, and packs what has queued up."""
 
 import asyncio
+import contextlib
+import os
 import threading
 from collections import deque
+from collections.abc import Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
 
 from ._encoding import PACK, encode, encode_json, message_headers, segment
-from ._process import LibraryThread, PerProcess
-from ._sidecar import OverlayError, Request, Sidecar
+from ._process import PerProcess, start_thread
+from ._sidecar import ForkError, OverlayError, Request, Sidecar
 
 _MAX_QUEUED_EVENTS = 10_000
 _MAX_QUEUED_BYTES = 16 << 20
@@ -25,7 +28,37 @@ def publish_request(topic: str, body: bytes, content_type: str, headers: dict[st
 class _Event:
     body: bytes
     content_type: str
-    result: "Future[str]"
+    result: "Future[str] | asyncio.Future[str]"
+    # The event's id or error, on its way to `result`.
+    outcome: str | OverlayError = ""
+
+
+def _settle(events: Sequence[_Event]) -> None:
+    """Passes the outcomes to the futures. It wakes each event loop once."""
+    of_loops: dict[asyncio.AbstractEventLoop, list[_Event]] = {}
+    for event in events:
+        if isinstance(event.result, Future):
+            _set_results([event])
+        else:
+            of_loops.setdefault(event.result.get_loop(), []).append(event)
+    for loop, of_loop in of_loops.items():
+        # The loop may have been closed.
+        with contextlib.suppress(RuntimeError):
+            loop.call_soon_threadsafe(_set_results, of_loop)
+
+
+def _set_results(events: Sequence[_Event]) -> None:
+    for event in events:
+        result = event.result
+        if result.done():
+            # A task was cancelled while it awaited the result.
+            continue
+        if isinstance(event.outcome, str):
+            result.set_result(event.outcome)
+        else:
+            result.set_exception(event.outcome)
+            # The publisher logs a failure once. asyncio would do it again for each error that nobody has looked at.
+            result.exception()
 
 
 class _Queue:
@@ -36,7 +69,9 @@ class _Queue:
         self._topic = topic
         self._headers = headers
         self._timeout = timeout
-        self._changed = threading.Condition()
+        self._pid = os.getpid()
+        self._lock = threading.RLock()
+        self._changed = threading.Condition(self._lock)
         self._events: deque[_Event] = deque()
         self._bytes = 0
         self._is_sending = False
@@ -46,15 +81,12 @@ class _Queue:
         self._unreported: OverlayError | None = None
         sidecar.adopt(self)
 
-    def add(self, data: object, *, may_wait: bool) -> "Future[str]":
+    def add(self, data: object, result: "Future[str] | asyncio.Future[str]", *, may_wait: bool) -> None:
         is_binary = isinstance(data, bytes | bytearray | memoryview)
         body, content_type = encode(data) if is_binary else (encode_json(data), PACK)
         if len(body) > _MAX_EVENT_BYTES:
             raise ValueError("an event must be smaller than 1 MiB")
-        event = _Event(body, content_type, Future())
-        # A running future can't be cancelled, and a queued event can't be taken back.
-        event.result.set_running_or_notify_cancel()
-        with self._changed:
+        with self._lock:
             while not self._refusal and self._is_full(len(body)):
                 if not may_wait:
                     raise OverlayError("the publisher's queue is full: wait for earlier events first")
@@ -62,13 +94,15 @@ class _Queue:
                 self._changed.wait()
             if self._refusal:
                 raise OverlayError(self._refusal.detail, self._refusal.status)
-            if not self._is_sending:
-                self._thread = LibraryThread(target=self._run, name="overlay-publisher", daemon=False)
-                self._thread.start()
-                self._is_sending = True
-            self._events.append(event)
+            self._events.append(_Event(body, content_type, result))
             self._bytes += len(body)
-        return event.result
+            if self._is_sending:
+                return
+            self._is_sending = True
+            self._thread = start_thread("overlay-publisher", self._run, daemon=False)
+            if self._thread:
+                return
+        self._run()
 
     def _is_full(self, size: int) -> bool:
         return len(self._events) >= _MAX_QUEUED_EVENTS or self._bytes + size > _MAX_QUEUED_BYTES
@@ -90,9 +124,12 @@ class _Queue:
             raise error
 
     def _run(self) -> None:
-        while batch := self._next_batch():
+        # Under gevent and eventlet, the thread goes on in a forked process. The events are the parent's.
+        while self._pid == os.getpid() and (batch := self._next_batch()):
             try:
                 self._send(batch)
+            except ForkError:
+                return
             except OverlayError as error:
                 self._fail(batch, error)
             except Exception as error:
@@ -120,7 +157,8 @@ class _Queue:
         response = self._sidecar.send(publish_request(self._topic, body, content_type, self._headers, self._timeout))
         id = self._sidecar.read_json(response)["id"]
         for index, event in enumerate(batch):
-            event.result.set_result(f"{id}.{index}" if is_pack else id)
+            event.outcome = f"{id}.{index}" if is_pack else str(id)
+        _settle(batch)
 
     def _fail(self, batch: list[_Event], error: OverlayError) -> None:
         unsent = OverlayError(f"an earlier event has failed: {error.detail}", error.status)
@@ -134,9 +172,10 @@ class _Queue:
                 self._refusal = unsent
         self._sidecar.warn(f"publishing on {self._topic} has failed: {error}")
         for event in batch:
-            event.result.set_exception(error)
+            event.outcome = error
         for event in queued:
-            event.result.set_exception(unsent)
+            event.outcome = unsent
+        _settle([*batch, *queued])
 
 
 class _BasePublisher:
@@ -150,7 +189,11 @@ class Publisher(_BasePublisher):
 
     def publish(self, data: object) -> "Future[str]":
         """Queues bytes or JSON, and blocks only while the queue is full. The future has the event's id or error."""
-        return self._queue.get().add(data, may_wait=True)
+        result: Future[str] = Future()
+        # A running future can't be cancelled, and a queued event can't be taken back.
+        result.set_running_or_notify_cancel()
+        self._queue.get().add(data, result, may_wait=True)
+        return result
 
     def close(self) -> None:
         """Waits for all queued events, and raises the first error that any event has had."""
@@ -168,10 +211,8 @@ class AsyncPublisher(_BasePublisher):
 
     def publish(self, data: object) -> "asyncio.Future[str]":
         """Queues bytes or JSON, or raises if the queue is full. You may await the event's id, but need not."""
-        loop = asyncio.get_running_loop()
-        result = asyncio.wrap_future(self._queue.get().add(data, may_wait=False), loop=loop)
-        # The publisher logs a failure once. asyncio would do it again for each event that nobody awaits.
-        result.add_done_callback(lambda done: done.cancelled() or done.exception())
+        result: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        self._queue.get().add(data, result, may_wait=False)
         return result
 
     async def close(self) -> None:

@@ -7,18 +7,18 @@ import re
 import ssl
 import threading
 import time
-import uuid
 import weakref
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Protocol
 
-import httpx
-
+from ._channel import Channel
 from ._connection import AsyncConnection, AsyncHttpConnection, HttpConnection, SyncConnection
-from ._pool import AsyncPool
+from ._http import Address, Response
+from ._pool import Pool
 from ._process import PerProcess, warn
+from ._tcp import AsyncSocket, BlockingSocket, complete
 
 # Default timeouts, in seconds. That of a read allows for the 4 s in which the sidecar looks for a daemon.
 TIMEOUT = 30.0
@@ -29,8 +29,10 @@ RETRY_PAUSE = 0.25
 REFUSAL_PAUSE = 1.0
 # The same warning is logged only once in this time.
 _WARNING_INTERVAL = 60.0
-# Callers bound the number of connections. With a limit here, open streams would block all other requests.
-_LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=16)
+# A subscription with a longer path is sent as a form. Proxies often take only 8 KiB of URL and headers.
+_LONG_PATH = 4 << 10
+# The sidecar takes 64 KiB of URL and headers. Its advice for more is to send a form, which only a subscription can.
+_MAX_PATH = 56 << 10
 
 
 class OverlayError(Exception):
@@ -49,6 +51,10 @@ class OverlayError(Exception):
     def __str__(self) -> str:
         status = f"{self.status}: " if self.status else ""
         return status + self.detail + (" (the mesh may have accepted the write)" if self.maybe_accepted else "")
+
+
+class ForkError(OverlayError):
+    """A request has begun before a fork. Under gevent and eventlet, its caller goes on in the child too."""
 
 
 class _TokenError(OSError):
@@ -78,18 +84,17 @@ class _Part(Protocol):
 class _Resources:
     """What a client has opened in one process."""
 
-    pool: httpx.HTTPTransport
+    pool: Pool
+    async_pool: Pool
     # A part that runs a thread is referenced by that thread.
     parts: "weakref.WeakSet[_Part]" = field(default_factory=weakref.WeakSet)
     parts_lock: threading.Lock = field(default_factory=threading.Lock)
-    # Asynchronous connections work only in the loop that has opened them.
-    async_pool: AsyncPool | None = None
     # Wakes the threads that pause before a retry.
     closed: threading.Event = field(default_factory=threading.Event)
 
 
 class Sidecar:
-    """The address, token and connections of one client. It uses httpx's transports, which know no proxy or redirect."""
+    """The address, token and connections of one client. It knows no proxy or redirect."""
 
     is_in_memory = False
 
@@ -102,6 +107,10 @@ class Sidecar:
             )
         if not re.match(r"https?://[^/]", self.url):
             raise ValueError("url or OVERLAY_URL must begin with http:// or https://, as in http://127.0.0.1:9580")
+        try:
+            self.address = Address(self.url)
+        except ValueError as error:
+            raise ValueError(f"url or OVERLAY_URL is no address such as http://127.0.0.1:9580: {error}") from None
         self._token = token
         self._token_file = token_file or os.environ.get("OVERLAY_TOKEN_FILE", "")
         if not token and not self._token_file:
@@ -109,9 +118,11 @@ class Sidecar:
         self.is_token_renewable = not token
         self.is_closed = False
         # Loading the system's certificates is slow, and plain HTTP needs none.
-        is_tls = self.url.startswith("https")
-        self._tls = ssl.create_default_context() if is_tls else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        self._resources = PerProcess(lambda: _Resources(httpx.HTTPTransport(verify=self._tls, limits=_LIMITS)))
+        tls = ssl.create_default_context() if self.address.is_tls else None
+        address = self.address
+        self._resources = PerProcess(
+            lambda: _Resources(Pool(BlockingSocket, address, tls), Pool(AsyncSocket, address, tls))
+        )
         self._warned: dict[str, float] = {}
 
     def read_token(self) -> str:
@@ -123,7 +134,6 @@ class Sidecar:
         token = token.removeprefix("\ufeff").strip()
         if "\0" in token:
             raise _TokenError("the token seems to be UTF-16: save its file as UTF-8")
-        # httpx would quote an invalid header in its error.
         if not re.fullmatch(r"[!-~]+", token):
             raise _TokenError("the token is empty, or has characters that no token has")
         return token
@@ -138,62 +148,42 @@ class Sidecar:
         with contextlib.suppress(Exception):
             warn(text, error)
 
-    def read_json(self, response: httpx.Response) -> dict[str, Any]:
+    def read_json(self, response: Response) -> dict[str, Any]:
         """Returns the members of an answer, and logs its warnings."""
         members: dict[str, Any] = response.json()
         for warning in members.get("warnings", ()):
             self.warn(warning)
         return members
 
-    def send(self, request: Request) -> httpx.Response:
-        return self._send(_Attempts(self, request), is_stream=False)
+    def send(self, request: Request) -> Response:
+        return self._send(_Attempts(self, request, is_stream=False)).response
 
-    async def send_async(self, request: Request) -> httpx.Response:
-        return await self._send_async(_Attempts(self, request), is_stream=False)
+    async def send_async(self, request: Request) -> Response:
+        answer = await self._send_async(_Attempts(self, request, is_stream=False))
+        return answer.response
 
     def connect(self, request: Request) -> SyncConnection:
         """Opens a stream."""
-        attempts = _Attempts(self, request)
-        response = self._send(attempts, is_stream=True)
-        return HttpConnection(response, attempts.last_began)
+        attempts = _Attempts(self, request, is_stream=True)
+        return HttpConnection(self._send(attempts).channel, attempts.last_began)
 
     async def connect_async(self, request: Request) -> AsyncConnection:
         """Opens a stream."""
-        attempts = _Attempts(self, request)
-        response = await self._send_async(attempts, is_stream=True)
-        return AsyncHttpConnection(response, attempts.last_began)
+        attempts = _Attempts(self, request, is_stream=True)
+        answer = await self._send_async(attempts)
+        return AsyncHttpConnection(answer.channel, attempts.last_began)
 
-    def _send(self, attempts: "_Attempts", *, is_stream: bool) -> httpx.Response:
+    def _send(self, attempts: "_Attempts") -> "_Answer":
         resources = self._resources.get()
-        while True:
-            try:
-                response = resources.pool.handle_request(attempts.begin())
-                if not (is_stream and response.is_success):
-                    response.read()
-                pause = attempts.handle_response(response)
-                if pause is None:
-                    return response
-            except (httpx.RequestError, OSError) as error:
-                pause = attempts.handle_no_answer(error)
-            (attempts.request.closed or resources.closed).wait(pause)
+        while isinstance(outcome := complete(attempts.make(resources.pool)), float):
+            (attempts.request.closed or resources.closed).wait(outcome)
+        return outcome
 
-    async def _send_async(self, attempts: "_Attempts", *, is_stream: bool) -> httpx.Response:
-        while True:
-            try:
-                response = await self._async_pool().exchange(attempts.begin(), is_stream=is_stream)
-                pause = attempts.handle_response(response)
-                if pause is None:
-                    return response
-            except (httpx.RequestError, OSError) as error:
-                pause = attempts.handle_no_answer(error)
-            await asyncio.sleep(pause)
-
-    def _async_pool(self) -> AsyncPool:
-        resources = self._resources.get()
-        pool = resources.async_pool
-        if pool is None or pool.loop is not asyncio.get_running_loop():
-            pool = resources.async_pool = AsyncPool(self._tls)
-        return pool
+    async def _send_async(self, attempts: "_Attempts") -> "_Answer":
+        pool = self._resources.get().async_pool
+        while isinstance(outcome := await attempts.make(pool), float):
+            await asyncio.sleep(outcome)
+        return outcome
 
     def adopt(self, part: _Part) -> None:
         """Notes something that must be closed with the client."""
@@ -208,60 +198,91 @@ class Sidecar:
 
     def close(self) -> None:
         self.is_closed = True
-        self._resources.get().closed.set()
-        # httpx 0.23 closes its connections, and then raises if a thread has yet to release one.
-        with contextlib.suppress(RuntimeError):
-            self._resources.get().pool.close()
-
-    async def close_async(self) -> None:
-        self.close()
-        await self._async_pool().close()
+        resources = self._resources.get()
+        resources.closed.set()
+        resources.pool.close()
+        resources.async_pool.close()
 
 
-class _Timeouts(dict[str, float]):
-    """httpx looks a timeout up for each step of a request. Each gets the time that is left, or they would add up."""
+@dataclass(slots=True)
+class _Answer:
+    response: Response
+    # The caller owns it if the request was for a stream. Otherwise, it is back in the pool.
+    channel: Channel
 
-    def __init__(self, deadline: float) -> None:
-        self._deadline = deadline
-        super().__init__(dict.fromkeys(("connect", "read", "write", "pool"), self.get()))
 
-    def get(self, *_: object) -> float:
-        return min(max(self._deadline - time.monotonic(), 0.001), TIMEOUT)
+def _within_limits(request: Request) -> Request:
+    """Returns a request that means the same, and whose URL the sidecar takes."""
+    if len(request.path) > _LONG_PATH and request.path.startswith("/messages?"):
+        path, _, query = request.path.partition("?")
+        headers = request.headers | {"Content-Type": "application/x-www-form-urlencoded"}
+        return replace(request, method="POST", path=path, headers=headers, body=query.encode())
+    if len(request.path) > _MAX_PATH:
+        raise OverlayError(
+            "a list or watch has at most 64 keys and prefixes, and a key or topic at most 255 bytes", 400
+        )
+    return request
 
 
 class _Attempts:
-    """Decides whether a request is repeated. `handle_*` returns the pause before the next attempt, or raises."""
+    """Sends a request, and decides whether it is repeated. `_handle_*` returns the pause before that, or raises."""
 
-    def __init__(self, sidecar: Sidecar, request: Request) -> None:
+    def __init__(self, sidecar: Sidecar, request: Request, *, is_stream: bool) -> None:
         self._sidecar = sidecar
-        self.request = request
+        self.request = _within_limits(request)
+        self._is_stream = is_stream
+        self._pid = os.getpid()
         self.last_began = time.monotonic()
-        self._deadline = time.monotonic() + request.timeout
-        self._idempotency_key = None if request.method == "GET" else str(uuid.uuid4())
+        self._deadline = self.last_began + request.timeout
+        self._idempotency_key = None if request.method == "GET" else os.urandom(16).hex()
         self._token = ""
         self._maybe_accepted = False
         self._status: int | None = None
         self._detail = ""
 
-    def begin(self) -> httpx.Request:
-        request = self.request
+    async def make(self, pool: Pool) -> _Answer | float:
+        """Makes one attempt. Returns the answer, or the pause before the next."""
         self.last_began = time.monotonic()
         self._check_open()
+        try:
+            answer = await self._exchange(pool, self._encode())
+            pause = self._handle_response(answer.response)
+        except OSError as error:
+            return self._handle_no_answer(error)
+        return answer if pause is None else pause
+
+    def _encode(self) -> bytes:
+        request = self.request
         self._token = self._sidecar.read_token()
         headers = request.headers | {"Authorization": f"Bearer {self._token}"}
         if self._idempotency_key:
             headers["Idempotency-Key"] = self._idempotency_key
-        return httpx.Request(
-            request.method,
-            self._sidecar.url + request.path,
-            headers=[(name.encode(), value.encode()) for name, value in headers.items()],
-            content=request.body,
-            extensions={"timeout": _Timeouts(self._deadline)},
-        )
+        return self._sidecar.address.encode_request(request.method, request.path, headers, request.body)
 
-    def handle_response(self, response: httpx.Response) -> float | None:
+    async def _exchange(self, pool: Pool, encoded: bytes) -> _Answer:
+        channel = await pool.take(self._deadline)
+        try:
+            # A greenlet may have been forked while it looked the address up.
+            self._check_open()
+        except OverlayError:
+            pool.discard(channel)
+            raise
+        try:
+            response = await channel.exchange(encoded, self._deadline, is_stream=self._is_stream)
+        except BaseException:
+            pool.discard(channel)
+            if self._idempotency_key:
+                self._maybe_accepted = True
+            raise
+        if self._is_stream and response.is_success:
+            pool.detach(channel)
+        else:
+            pool.put_back(channel)
+        return _Answer(response, channel)
+
+    def _handle_response(self, response: Response) -> float | None:
         """Returns None if this is the answer."""
-        for warning in response.headers.get_list("Overlay-Warning"):
+        for warning in response.headers.get("Overlay-Warning", "").splitlines():
             self._sidecar.warn(warning)
         status = response.status_code
         # Only the 404 of an absent key has this header. Any other comes from a wrong path.
@@ -275,15 +296,12 @@ class _Attempts:
         if self._idempotency_key and status >= 500 and status != 503:
             self._maybe_accepted = True
         if (retry_after := response.headers.get("Retry-After", "")).isdecimal():
-            return self._pause(max(int(retry_after), RETRY_PAUSE))
+            return self._pause(max(float(retry_after), RETRY_PAUSE))
         if status == 401 and self._sidecar.read_token() != self._token:
-            return self._pause(0)
+            return self._pause(0.0)
         raise self._error()
 
-    def handle_no_answer(self, error: Exception) -> float:
-        is_unsent = isinstance(error, httpx.ConnectError | httpx.ConnectTimeout | httpx.PoolTimeout | OSError)
-        if self._idempotency_key and not is_unsent:
-            self._maybe_accepted = True
+    def _handle_no_answer(self, error: OSError) -> float:
         # If the deadline has cut this attempt short, an earlier answer explains more.
         if self._status is None or time.monotonic() < self._deadline:
             self._status = None
@@ -293,6 +311,9 @@ class _Attempts:
         return self._pause(RETRY_PAUSE)
 
     def _check_open(self) -> None:
+        if self._pid != os.getpid():
+            is_write = self._idempotency_key is not None
+            raise ForkError("the process was forked, and the parent completes the call", None, is_write) from None
         closed = self.request.closed
         if self._sidecar.is_closed or (closed and closed.is_set()):
             raise OverlayError("the client is closed", None, self._maybe_accepted) from None

@@ -5,6 +5,7 @@ import base64
 import hashlib
 import math
 import threading
+import time
 from abc import ABC, abstractmethod
 from collections import OrderedDict, deque
 from collections.abc import Sequence
@@ -13,7 +14,7 @@ from typing import Any, Generic, TypeVar
 
 from ._connection import BROKEN, AsyncConnection, Connection, Event, SyncConnection
 from ._encoding import PACK, duration, repeated
-from ._sidecar import REFUSAL_PAUSE, RETRY_PAUSE, OverlayError, Request, Sidecar
+from ._sidecar import REFUSAL_PAUSE, RETRY_PAUSE, ForkError, OverlayError, Request, Sidecar
 from ._stream import doubt_of, reconnect_warning, stream_request
 
 C = TypeVar("C", bound=Connection)
@@ -22,6 +23,10 @@ POSITION = "io.rustyonions.overlay.position"
 GAP = "io.rustyonions.overlay.gap"
 # Repeats are recognised among so many messages.
 _MAX_SEEN = 10_000
+# A task with waiting events lets the others run after a slice of time. The slice is as long as their last turn, within
+# these bounds, so that the task keeps up in a busy loop.
+_SHORTEST_SLICE = 0.01
+_LONGEST_SLICE = 0.1
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -156,7 +161,7 @@ class _BaseSubscription(ABC, Generic[C]):
         self._is_broken = True
         if self._connection:
             self._connection.expire()
-        if self._closed.is_set():
+        if self._closed.is_set() or isinstance(error, ForkError):
             return 0
         # The token's file may be renewed late.
         if isinstance(error, OverlayError) and not (error.status == 401 and self._sidecar.is_token_renewable):
@@ -218,10 +223,13 @@ class AsyncSubscription(_BaseSubscription[AsyncConnection]):
     """An asynchronous iterator of messages and gaps, for one task at a time. A cancelled wait loses nothing."""
 
     _reader: "asyncio.Task[None] | None" = None
+    _slice_ends = 0.0
+    # Whether the loop has had a turn since the last event. It outlasts a cancelled wait.
+    _has_yielded = False
 
     async def _connect(self, timeout: float) -> None:
         if self._connection:
-            await self._connection.close_async()
+            self._connection.close()
         self._handle_connected(await self._sidecar.connect_async(self._request(timeout)))
 
     def __aiter__(self) -> "AsyncSubscription":
@@ -230,14 +238,45 @@ class AsyncSubscription(_BaseSubscription[AsyncConnection]):
     async def __anext__(self) -> Message | Gap:
         while not self._closed.is_set():
             if self._pending:
+                self._has_yielded = False
                 return self._take()
-            # The reader outlasts a cancelled wait, because httpx would close the connection.
-            if self._reader is None or self._reader.done():
-                self._reader = asyncio.create_task(self._read())
-            await asyncio.wait([self._reader])
-            if not self._reader.cancelled():
-                self._reader.result()
+            try:
+                if time.monotonic() < self._slice_ends and self._handle_waiting():
+                    continue
+            except BROKEN as error:
+                await asyncio.sleep(self._handle_error(error))
+            await self._end_slice()
         raise StopAsyncIteration
+
+    async def _end_slice(self) -> None:
+        began = time.monotonic()
+        if self._has_yielded:
+            await self._wait_for_reader()
+        else:
+            # In a busy loop, one turn often brings more events, while the reader would take three.
+            self._has_yielded = True
+            await asyncio.sleep(0)
+        now = time.monotonic()
+        self._slice_ends = now + min(max(now - began, _SHORTEST_SLICE), _LONGEST_SLICE)
+
+    def _handle_waiting(self) -> bool:
+        """Handles an event that has arrived already, which needs no task. Returns whether there was one."""
+        connection = self._usable_connection()
+        if connection is None or (self._reader and not self._reader.done()):
+            return False
+        event = connection.read_waiting()
+        if event is not None:
+            self._handle(event, connection)
+        return event is not None
+
+    async def _wait_for_reader(self) -> None:
+        # The reader outlasts a cancelled wait, because a cancelled read of a socket may lose bytes.
+        if self._reader is None or self._reader.done():
+            self._reader = asyncio.create_task(self._read())
+        reader = self._reader
+        await asyncio.wait([reader])
+        if not reader.cancelled():
+            reader.result()
 
     async def _read(self) -> None:
         while not self._pending and not self._closed.is_set():
@@ -255,7 +294,7 @@ class AsyncSubscription(_BaseSubscription[AsyncConnection]):
         if self._reader and self._reader.cancel():
             await asyncio.wait([self._reader])
         if self._connection:
-            await self._connection.close_async()
+            self._connection.close()
 
     async def __aenter__(self) -> "AsyncSubscription":
         return self

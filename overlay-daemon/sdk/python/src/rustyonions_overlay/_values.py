@@ -9,10 +9,9 @@ from datetime import datetime, timedelta, timezone
 from typing import Any, NoReturn
 from urllib.parse import urlencode
 
-import httpx
-
 from ._connection import Event
 from ._encoding import duration, encode, repeated, segment
+from ._http import Response
 from ._sidecar import OverlayError, Request
 
 _UNTYPED = "application/octet-stream"
@@ -116,7 +115,7 @@ def list_request(keys: Sequence[str], timeout: float) -> Request:
     return Request("GET", "/values?" + urlencode(repeated("key", keys)), timeout)
 
 
-def read_answer(response: httpx.Response) -> Answer:
+def read_answer(response: Response) -> Answer:
     current = response.headers.get("Overlay-Current") == "true"
     if response.status_code == 404:
         return Answer(value=None, current=current)

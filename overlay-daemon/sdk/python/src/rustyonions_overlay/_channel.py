@@ -1,0 +1,87 @@
+"""One HTTP connection to the sidecar, with or without TLS."""
+
+import contextlib
+import ssl
+import time
+
+from ._http import Address, Response, ResponseReader
+from ._process import delaying_forks
+from ._tcp import READ_BYTES, Socket
+
+
+class _Tls:
+    """TLS on bytes in memory. A fork waits for each call, or the child could inherit a held lock of OpenSSL."""
+
+    def __init__(self, context: ssl.SSLContext, host: str) -> None:
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
+        with delaying_forks():
+            self._session = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
+        # Whether the other side has ended the session.
+        self.has_ended = False
+
+    async def shake_hands(self, socket: Socket, deadline: float) -> None:
+        while True:
+            with delaying_forks(), contextlib.suppress(ssl.SSLWantReadError):
+                self._session.do_handshake()
+                # The last message goes out with the first request.
+                return
+            await socket.send(self._outgoing.read(), deadline)
+            data = await socket.receive(deadline)
+            if not data:
+                raise ConnectionError("the sidecar has closed the connection during the handshake of TLS")
+            self._incoming.write(data)
+
+    def encrypt(self, data: bytes) -> bytes:
+        with delaying_forks():
+            self._session.write(data)
+        return self._outgoing.read()
+
+    def decrypt(self, data: bytes) -> bytes:
+        self._incoming.write(data)
+        records = []
+        with delaying_forks(), contextlib.suppress(ssl.SSLWantReadError):
+            while record := self._session.read(READ_BYTES):
+                records.append(record)
+            self.has_ended = True
+        return b"".join(records)
+
+
+class Channel:
+    """It has one request at a time. All failures are an OSError, after which the channel must be closed."""
+
+    def __init__(self, socket: Socket) -> None:
+        self.socket = socket
+        self.reader = ResponseReader()
+        self.last_used = time.monotonic()
+        self._tls: _Tls | None = None
+
+    async def start_tls(self, context: ssl.SSLContext, address: Address, deadline: float) -> None:
+        self._tls = _Tls(context, address.host)
+        await self._tls.shake_hands(self.socket, deadline)
+
+    async def exchange(self, request: bytes, deadline: float, *, is_stream: bool) -> Response:
+        """Reads the body too, unless it is that of a stream which the sidecar has accepted."""
+        reader = self.reader
+        reader.expect_response()
+        # A server may refuse a large request, and close the connection before it has read the rest.
+        with contextlib.suppress(BrokenPipeError, ConnectionResetError):
+            await self.socket.send(self._tls.encrypt(request) if self._tls else request, deadline)
+        while not reader.has_head:
+            self.feed(await self.socket.receive(deadline))
+        response = reader.response
+        if is_stream and response.is_success:
+            return response
+        while not reader.is_complete:
+            self.feed(await self.socket.receive(deadline))
+        response.content = reader.take_body()
+        self.last_used = time.monotonic()
+        return response
+
+    def feed(self, data: bytes) -> None:
+        """Takes what a read of the socket has returned."""
+        plain = self._tls.decrypt(data) if self._tls else data
+        if plain:
+            self.reader.feed(plain)
+        if not data or (self._tls and self._tls.has_ended):
+            self.reader.feed_end()

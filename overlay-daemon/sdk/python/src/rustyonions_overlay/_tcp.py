@@ -1,0 +1,207 @@
+"""A TCP socket for threads, and one for asyncio.
+
+Both have the same asynchronous methods, so the code above them is written once. Those of a `BlockingSocket` never
+suspend, and a thread runs them with `complete`. Neither has a buffer: bytes that we haven't read are in the kernel.
+"""
+
+import asyncio
+import contextlib
+import ipaddress
+import os
+import socket
+import threading
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Coroutine
+from typing import Any, TypeVar
+
+from ._process import delaying_forks, hide_from_children
+
+T = TypeVar("T")
+
+# The address family, and the address in that family's form.
+Endpoint = tuple[int, Any]
+
+# A read that returns fewer bytes has emptied the socket.
+READ_BYTES = 256 << 10
+# No step waits longer, even in a request that has no deadline.
+_LONGEST_STEP = 30.0
+# After an event loop was blocked, its timers may run before it reads the sockets. It gets so many turns to do that.
+_GRACE_TURNS = 3
+
+
+def complete(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Runs a coroutine that uses only a `BlockingSocket`."""
+    try:
+        coroutine.send(None)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    raise RuntimeError("a blocking call has suspended")
+
+
+def _seconds_until(deadline: float) -> float:
+    return min(max(deadline - time.monotonic(), 0.001), _LONGEST_STEP)
+
+
+def _look_up(host: str, port: int) -> list[Endpoint]:
+    with delaying_forks():
+        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    return [(family, address) for family, _, _, _, address in found]
+
+
+class Socket(ABC):
+    """It has one user at a time, but any thread may interrupt it. Each wait raises TimeoutError at its deadline."""
+
+    def __init__(self, family: int) -> None:
+        self._socket = socket.socket(family, socket.SOCK_STREAM)
+        hide_from_children(self._socket)
+        self._socket.setblocking(False)
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._pid = os.getpid()
+        # Keeps `interrupt` from hitting another file that has got the descriptor of a closed socket.
+        self._closing = threading.RLock()
+
+    @classmethod
+    async def resolve(cls, host: str, port: int, deadline: float) -> list[Endpoint]:
+        try:
+            is_ipv4 = ipaddress.ip_address(host).version == 4
+        except ValueError:
+            is_ipv4 = False
+        return [(socket.AF_INET, (host, port))] if is_ipv4 else await cls._look_up(host, port, deadline)
+
+    @property
+    def is_usable_here(self) -> bool:
+        return True
+
+    def receive_now(self) -> bytes | None:
+        """Returns None if nothing has arrived, and no bytes at the end of the connection."""
+        try:
+            return self._socket.recv(READ_BYTES)
+        except BlockingIOError:
+            return None
+
+    async def send(self, data: bytes, deadline: float) -> None:
+        try:
+            sent = self._socket.send(data)
+        except BlockingIOError:
+            sent = 0
+        if sent < len(data):
+            await self._send_all(memoryview(data)[sent:], deadline)
+
+    def interrupt(self) -> None:
+        """Ends the connection, and so wakes its user."""
+        if self._pid == os.getpid():
+            with self._closing, contextlib.suppress(OSError):
+                self._socket.shutdown(socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        if self._pid == os.getpid():
+            with self._closing:
+                self._socket.close()
+
+    @abstractmethod
+    async def connect(self, address: Any, deadline: float) -> None: ...
+
+    @abstractmethod
+    async def receive(self, deadline: float) -> bytes: ...
+
+    @abstractmethod
+    async def _send_all(self, data: memoryview, deadline: float) -> None: ...
+
+    @staticmethod
+    @abstractmethod
+    async def _look_up(host: str, port: int, deadline: float) -> list[Endpoint]: ...
+
+
+class BlockingSocket(Socket):
+    async def connect(self, address: Any, deadline: float) -> None:
+        self._socket.settimeout(_seconds_until(deadline))
+        self._socket.connect(address)
+        self._socket.setblocking(False)
+
+    async def receive(self, deadline: float) -> bytes:
+        self._socket.settimeout(_seconds_until(deadline))
+        try:
+            return self._socket.recv(READ_BYTES)
+        finally:
+            self._socket.setblocking(False)
+
+    async def _send_all(self, data: memoryview, deadline: float) -> None:
+        self._socket.settimeout(_seconds_until(deadline))
+        try:
+            self._socket.sendall(data)
+        finally:
+            self._socket.setblocking(False)
+
+    @staticmethod
+    async def _look_up(host: str, port: int, deadline: float) -> list[Endpoint]:
+        return _look_up(host, port)
+
+
+class AsyncSocket(Socket):
+    """A cancelled `receive` may lose bytes, so its caller must close the socket."""
+
+    def __init__(self, family: int) -> None:
+        super().__init__(family)
+        self._loop = asyncio.get_running_loop()
+        self._has_timed_out = False
+
+    @property
+    def is_usable_here(self) -> bool:
+        """Windows ties a socket to the loop that has first used it."""
+        return self._loop is asyncio.get_running_loop()
+
+    async def connect(self, address: Any, deadline: float) -> None:
+        await _cancel_at(deadline, self._loop.sock_connect(self._socket, address))
+
+    async def receive(self, deadline: float) -> bytes:
+        return await self._interrupt_at(deadline, self._loop.sock_recv(self._socket, READ_BYTES))
+
+    async def _send_all(self, data: memoryview, deadline: float) -> None:
+        await self._interrupt_at(deadline, self._loop.sock_sendall(self._socket, data))
+
+    @staticmethod
+    async def _look_up(host: str, port: int, deadline: float) -> list[Endpoint]:
+        return await _cancel_at(deadline, asyncio.to_thread(_look_up, host, port))
+
+    async def _interrupt_at(self, deadline: float, step: Awaitable[T]) -> T:
+        """Unlike `_cancel_at`, it needs no task, but works only on a socket that is connected."""
+        self._alarm: asyncio.Handle = self._loop.call_later(_seconds_until(deadline), self._time_out, _GRACE_TURNS)
+        try:
+            result = await step
+            if not self._has_timed_out:
+                return result
+        except OSError:
+            if not self._has_timed_out:
+                raise
+        finally:
+            self._alarm.cancel()
+        raise TimeoutError("timed out")
+
+    def _time_out(self, turns: int) -> None:
+        if turns:
+            self._alarm = self._loop.call_soon(self._time_out, turns - 1)
+        else:
+            self._has_timed_out = True
+            self.interrupt()
+
+
+async def _cancel_at(deadline: float, step: Awaitable[T]) -> T:
+    """Before Python 3.12, `asyncio.wait_for` may swallow the cancellation of its caller."""
+    task = asyncio.ensure_future(step)
+    # Otherwise asyncio would log an error that comes together with a cancellation.
+    task.add_done_callback(lambda _: task.cancelled() or task.exception())
+    timer = asyncio.get_running_loop().call_later(_seconds_until(deadline), task.cancel)
+    try:
+        await asyncio.wait([task])
+    except asyncio.CancelledError:
+        # The loop must forget the socket before our caller closes it.
+        task.cancel()
+        await asyncio.wait([task])
+        raise
+    finally:
+        timer.cancel()
+    if task.cancelled():
+        raise TimeoutError("timed out")
+    return task.result()

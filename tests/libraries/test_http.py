@@ -1,0 +1,75 @@
+"""The addresses, certificates and answers that a proxy in front of the sidecar can bring."""
+
+import socket
+import threading
+
+import pytest
+from app import stored
+from mesh import DEADLINE, until
+
+
+@pytest.fixture
+def server(world):
+    """Returns a function that serves one connection with these answers. It returns the port and the requests."""
+
+    def serve(*answers):
+        listener = world.stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        requests = []
+
+        def run():
+            with listener.accept()[0] as connection:
+                for answer in answers:
+                    requests.append(connection.recv(1 << 16).decode())
+                    connection.sendall(answer.encode())
+
+        threading.Thread(target=run, daemon=True).start()
+        return listener.getsockname()[1], requests
+
+    return serve
+
+
+HEADERS = "overlay-current: true\r\nOVERLAY-VERSION: 1\r\nContent-Type: text/plain; charset=utf-8\r\n"
+WITH_LENGTH = f"HTTP/1.1 200 OK\r\n{HEADERS}Content-Length: 3\r\n\r\ntea"
+TEA = {"value": stored("tea", "1"), "current": True}
+
+
+def test_one_connection_serves_answers_in_each_framing(app, server):
+    answers = [
+        WITH_LENGTH,
+        f"HTTP/1.1 200 OK\r\n{HEADERS}Transfer-Encoding: chunked\r\n\r\n1\r\nt\r\n2\r\nea\r\n0\r\n\r\n",
+        f"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n{WITH_LENGTH}",
+        f"HTTP/1.0 200 OK\r\n{HEADERS}\r\ntea",
+    ]
+    port, _ = server(*answers)
+    app.call("connect", url=f"http://127.0.0.1:{port}")
+    for _ in answers:
+        assert app.call("get", key="a", timeout=DEADLINE) == TEA
+
+
+@pytest.mark.parametrize("answer", [WITH_LENGTH[:-1], "SSH-2.0-OpenSSH\r\n"], ids=["cut off", "not HTTP"])
+def test_a_broken_answer_is_no_value(app, server, answer):
+    port, _ = server(answer)
+    app.call("connect", url=f"http://127.0.0.1:{port}")
+    assert "no answer from the sidecar" in app.failure("get", key="a", timeout=1).detail
+
+
+def test_a_url_may_have_a_name_and_a_path(app, server):
+    port, requests = server(WITH_LENGTH)
+    app.call("connect", url=f"http://localhost:{port}/our mesh/")
+    assert app.call("get", key="a", timeout=DEADLINE) == TEA
+    assert requests[0].startswith("GET /our%20mesh/values/a HTTP/1.1\r\n")
+    assert f"\r\nHost: localhost:{port}\r\n" in requests[0]
+
+
+@pytest.mark.parametrize("scheme", ["https"])
+def test_a_certificate_must_be_trusted_and_for_the_host(world, relayed, relay, language, name):
+    data = "x" * 900_000
+    relayed.call("set", key=name, data=data)
+    assert relayed.call("get", key=name, timeout=DEADLINE)["value"]["data"] == data
+    exchanges = len(relay.exchanges)
+    distrustful = world.app(language, relay, SSL_CERT_FILE="", NODE_EXTRA_CA_CERTS="")
+    relayed.call("connect", url=relay.url.replace("127.0.0.1", "localhost"))
+    for app in [distrustful, relayed]:
+        app.start("publish", topic=name, data=1)
+        until(lambda app=app: "cert" in app.process.log().lower())
+    assert len(relay.exchanges) == exchanges

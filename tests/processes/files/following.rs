@@ -15,7 +15,7 @@ fn a_folder_is_switched_whole_and_a_restart_causes_no_reload() -> Result<()> {
     site.write("conf/bin/run", vec![b'#'; 100_000])?;
     fs::set_permissions(site.path("conf/a"), PermissionsExt::from_mode(0o600))?;
     fs::set_permissions(site.path("conf/bin/run"), PermissionsExt::from_mode(0o700))?;
-    site.run("sync conf edge/conf")?;
+    site.run("sync conf edge/conf --allow-private")?;
     let mut follower = site.follow("pod", "edge/conf", &["--exec", COUNT_RELOADS])?;
     site.wait_for_followers("edge/conf", "applied", 1)?;
     let mode = |name: &str| fs::metadata(site.path(name)).map(|file| file.mode() & 0o777);
@@ -26,7 +26,7 @@ fn a_folder_is_switched_whole_and_a_restart_causes_no_reload() -> Result<()> {
 
     site.write("conf/a", "2")?;
     fs::remove_dir_all(site.path("conf/bin"))?;
-    site.run("sync conf edge/conf")?;
+    site.run("sync conf edge/conf --allow-private")?;
     site.wait_for_followers("edge/conf", "applied", 1)?;
     ensure!(visible_names(&site.path("pod/live"))? == ["a"]);
     ensure!(!first.exists(), "the previous version stays in view");
@@ -36,7 +36,7 @@ fn a_folder_is_switched_whole_and_a_restart_causes_no_reload() -> Result<()> {
     let follower = site.follow("pod", "edge/conf", &["--exec", COUNT_RELOADS])?;
     site.wait_for_followers("edge/conf", "applied", 1)?;
     site.write("conf/a", "bad")?;
-    site.run("sync conf edge/conf")?;
+    site.run("sync conf edge/conf --allow-private")?;
     let refusal = site.fail("status edge/conf --wait")?;
     ensure!(refusal.contains("pod: the command failed: exit status: 1"), "{refusal}");
     ensure!(site.read("pod/live/a")? == "2" && site.read("pod/reloads")? == "12bad2");
@@ -113,7 +113,7 @@ fn once_takes_a_file_or_says_why_not() -> Result<()> {
     ensure!(site.read("new/folder/run.sh")? == "true");
     site.run("follow edge/run.sh file --once")?;
     fs::set_permissions(site.path("conf/run.sh"), PermissionsExt::from_mode(0o700))?;
-    site.run("sync conf/run.sh edge/run.sh")?;
+    site.run("sync conf/run.sh edge/run.sh --allow-private")?;
     site.run("follow edge/run.sh file --once")?;
     ensure!(fs::metadata(site.path("file"))?.mode() & 0o777 == 0o755);
 

@@ -110,17 +110,22 @@ fn a_key_gets_an_upload_only_for_changed_content() -> Result<()> {
 }
 
 #[test]
-fn a_key_that_was_probably_not_meant_gets_a_note() -> Result<()> {
+fn a_key_that_was_probably_not_meant_is_named() -> Result<()> {
     let site = Site::start("replicas: 1")?;
     site.write("flags/a", "on")?;
     for (words, note) in [
         ("sync edge/conf ./flags", "The order is PATH KEYS"),
         ("follow ./live edge/conf --present", "The order is KEY PATH"),
-        ("sync flags flags/a", "quote its '*'"),
     ] {
         let messages = String::from_utf8(site.value(words)?.output()?.stderr)?;
         ensure!(messages.contains(note), "{words}: {messages}");
     }
+    // That is what a shell makes of `flags/*`.
+    let expanded = site.value("sync flags flags/a")?.output()?;
+    let names_fix = String::from_utf8_lossy(&expanded.stderr).contains("quote its '*'");
+    ensure!(expanded.status.code() == Some(2) && names_fix && site.run("get flags/a").is_err(), "{expanded:?}");
+    site.write("flags/b", "on")?;
+    site.run("sync flags flags/a")?;
     Ok(())
 }
 
@@ -187,33 +192,68 @@ fn files_of_editors_and_excluded_ones_neither_join_nor_stop_a_sync() -> Result<(
 }
 
 #[test]
-fn private_files_and_links_out_of_a_checkout_are_named_once() -> Result<()> {
+fn a_private_file_is_synced_only_on_request() -> Result<()> {
     let site = Site::start("replicas: 1")?;
-    for file in ["home/key", "repo/.git/config", "repo/base", "repo/conf/a"] {
+    let set_mode = |name: &str, mode| fs::set_permissions(site.path(name), fs::Permissions::from_mode(mode));
+    site.write("conf/tls/key", "old")?;
+    set_mode("conf", 0o700)?;
+    let source = site.spawn("sync", "sync conf watched/* --watch")?;
+    wait_for_log(&source, "has 1 key")?;
+
+    for (name, private, public) in
+        [("conf/tls/key", 0o600, 0o644), ("conf/tls/key", 0o640, 0o644), ("conf/tls", 0o700, 0o755)]
+    {
+        let cause = format!("{name} has the mode {private:o}");
+        let before = site.run("get watched/tls/key")?;
+        set_mode(name, private)?;
+        site.write("conf/tls/key", &cause)?;
+        wait_for_log(&source, &cause)?;
+        ensure!(site.run("get watched/tls/key")? == before);
+        for words in ["sync conf once/*", "sync conf once/folder"] {
+            let error = site.fail(words)?;
+            ensure!(error.contains(&cause) && error.contains("--allow-private"), "{error}");
+        }
+        ensure!(site.run("list once/* -o json")?.is_empty());
+        site.run("sync conf allowed/* --allow-private")?;
+        ensure!(site.run("get allowed/tls/key")? == cause);
+
+        set_mode(name, public)?;
+        wait::until_true("the readable file", || Ok(site.run("get watched/tls/key")? == cause))?;
+    }
+    set_mode("conf/tls/key", 0o600)?;
+    ensure!(site.fail("sync conf/tls/key once/file")?.contains("has the mode 600"));
+    Ok(())
+}
+
+#[test]
+fn a_link_out_of_a_checkout_is_refused() -> Result<()> {
+    let site = Site::start("replicas: 1")?;
+    for file in ["home/key", "repo/.git/config", "repo/.git/annex/large", "repo/base", "repo/conf/a"] {
         site.write(file, "text")?;
     }
-    fs::set_permissions(site.path("home/key"), fs::Permissions::from_mode(0o600))?;
-    for (link, target) in [
-        ("repo/conf/inside", "../base"),
-        ("repo/conf/file", "../../home/key"),
-        ("repo/conf/folder", "../../home"),
-        ("repo/conf/git", "../.git/config"),
-        ("current", "repo"),
-    ] {
+    for (link, target) in
+        [("repo/conf/inside", "../base"), ("repo/conf/annexed", "../.git/annex/large"), ("current", "repo")]
+    {
         symlink(target, site.path(link))?;
     }
-    let source = site.spawn("sync", "sync current/conf edge/conf --watch")?;
-    wait_for_log(&source, "with 5 files")?;
-    site.write("repo/conf/b", "text")?;
-    wait_for_log(&source, "with 6 files")?;
-    let log = source.log();
-    let links = log.lines().filter_map(|line| line.strip_prefix("warning: the link ")?.split(' ').next());
-    ensure!(links.eq(["current/conf/file", "current/conf/folder", "current/conf/git"]), "{log}");
-    ensure!(log.matches("readable by all unless the followers use --mode").count() == 1, "{log}");
+    let source = site.spawn("sync", "sync current/conf conf/* --watch")?;
+    wait_for_log(&source, "has 3 keys")?;
 
-    for path in ["repo/conf/file", "repo/conf/folder/", "repo/conf/folder/key"] {
-        let messages = String::from_utf8(site.value(&format!("sync {path} edge/other"))?.output()?.stderr)?;
-        ensure!(messages.contains("leads out of its Git checkout") && messages.contains("mode 600"), "{messages}");
+    let links = [("file", "../../home/key"), ("folder", "../../home"), ("git", "../.git/config")];
+    for (name, target) in links {
+        symlink(target, site.path(&format!("repo/conf/{name}")))?;
+        wait_for_log(&source, &format!("the link current/conf/{name} leads out of its Git checkout"))?;
     }
-    Ok(())
+    for path in ["repo/conf", "repo/conf/file", "repo/conf/folder/", "repo/conf/folder/key"] {
+        let error = site.fail(&format!("sync {path} other"))?;
+        ensure!(error.contains("the link repo/conf/f"), "{error}");
+    }
+    ensure!(site.run("list * -o json")?.lines().count() == 3);
+    site.run("sync repo/conf other --exclude f* --exclude git")?;
+
+    site.write("repo/conf/b", "text")?;
+    for (name, _) in links {
+        fs::remove_file(site.path(&format!("repo/conf/{name}")))?;
+    }
+    wait_for_log(&source, "has 4 keys")
 }

@@ -1,5 +1,6 @@
 //! `value sync` while a program is still writing a file. The test's own process is that program.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Write;
 
@@ -64,21 +65,48 @@ fn a_watch_waits_for_a_writer_in_another_container() -> Result<()> {
 }
 
 #[test]
-fn a_file_that_stays_open_holds_up_only_one_sync() -> Result<()> {
+fn a_file_that_stays_open_is_synced_only_on_request() -> Result<()> {
     let site = Site::start("replicas: 1")?;
-    let mut writer = File::create(site.path("journal"))?;
-    let source = site.spawn("sync", "sync journal journal --watch --writer-timeout 1s")?;
-    wait_for_value(&site, "journal", "")?;
-    writer.write_all(b"more")?;
-    wait_for_value(&site, "journal", "more")?;
-    wait_for_log(&source, "still open for writing after 1s")?;
-    ensure!(source.log().matches("still open for writing after 1s").count() == 1, "{}", source.log());
+    site.write("deny", "old")?;
+    let source = site.spawn("sync", "sync deny deny --watch --writer-timeout 100ms")?;
+    wait_for_value(&site, "deny", "old")?;
+    let mut writer = File::create(site.path("deny"))?;
+    writer.write_all(b"half")?;
+    wait_for_log(&source, "still open for writing after 100ms")?;
+    wait::until_true("further waits", || {
+        ensure!(site.run("get deny")? == "old", "it was synced while it was open");
+        Ok(source.log().matches(WAITING).count() >= 3)
+    })?;
+    ensure!(site.fail("sync deny deny --writer-timeout 100ms")?.contains("deny is still open for writing"));
+    ensure!(site.run("get deny")? == "old");
 
-    let output = site.value("sync journal other --ttl 4s")?.output()?;
-    ensure!(String::from_utf8_lossy(&output.stderr).contains("still open for writing after 1s"), "{output:?}");
-    let output = site.value("sync journal other --writer-timeout 0s")?.output()?;
-    ensure!(output.stderr.starts_with(b"other is "), "{output:?}");
-    let output = site.value("sync journal other")?.stdout(writer).output()?;
-    ensure!(output.stderr.starts_with(b"other is "), "it waits for its own output: {output:?}");
+    site.run("sync deny other --writer-timeout 0s")?;
+    ensure!(site.run("get other")? == "half");
+    writer.write_all(b" and the rest")?;
+    // The command must not wait for its own output.
+    let mut own_output = site.value("sync deny other")?.stdout(writer).spawn()?;
+    ensure!(own_output.wait()?.success());
+    wait::until_true("the closed file", || Ok(site.run("get deny")?.starts_with("half and the rest")))
+}
+
+#[test]
+#[ignore = "takes long: tests/run processes"]
+fn the_last_good_version_is_renewed_while_a_file_stays_open() -> Result<()> {
+    let site = Site::start("replicas: 1")?;
+    let large = "x".repeat(100_000);
+    site.write("lists/deny", "old")?;
+    site.write("lists/large", &large)?;
+    let source = site.spawn("sync", "sync lists lists/* --watch --ttl 60s")?;
+    wait_for_value(&site, "lists/deny", "old")?;
+    let _writer = File::create(site.path("lists/deny"))?;
+    wait_for_log(&source, "still open for writing")?;
+    let mut ends = BTreeSet::new();
+    wait::until_true("two renewals", || {
+        let listed: Value = serde_json::from_str(&site.run("list lists/deny -o json")?)?;
+        ensure!(listed["data_base64"] == "b2xk", "{listed}");
+        ends.insert(listed["expires"].to_string());
+        Ok(ends.len() >= 3)
+    })?;
+    ensure!(site.run("get lists/large")? == large);
     Ok(())
 }

@@ -56,7 +56,7 @@ impl Site {
     /// Gives both keys the second version, and removes its content from the mesh, so that no download can succeed.
     fn sync_without_content(&self) -> Result<()> {
         for (path, key) in [("second", "folder"), ("second/alerts.yml", "file")] {
-            let content = self.run(&["value", "sync", path, key])?;
+            let content = self.run(&["value", "sync", "--allow-private", path, key])?;
             self.run(&["remove", content.trim()])?;
             ensure!(self.run(&["has", content.trim()]).is_err(), "the mesh still has {key}");
         }
@@ -130,7 +130,7 @@ fn archives_are_applied_and_packed_alike() -> Result<()> {
                 site.ensure_version(follower, version)?;
             }
             site.run(&["value", "delete", "folder"])?;
-            assert_eq!(site.run(&["value", "sync", version, "folder"])?, content);
+            assert_eq!(site.run(&["value", "sync", "--allow-private", version, "folder"])?, content);
             assert_eq!(site.present("content_type")?, content_type);
         }
     }
@@ -147,7 +147,7 @@ fn reports_count_by_their_content() -> Result<()> {
         let column = |status: &Value, member: &str| -> Value {
             status["followers"].as_array().into_iter().flatten().map(|follower| follower[member].clone()).collect()
         };
-        site.run(&["value", "sync", "second", "folder"])?;
+        site.run(&["value", "sync", "--allow-private", "second", "folder"])?;
         let version = site.present("version")?;
         for report in site.values.iter().filter(|value| value["data"].is_object()) {
             // A problem names the version of its value, which is another one in this mesh.
@@ -163,9 +163,9 @@ fn reports_count_by_their_content() -> Result<()> {
             assert_eq!(column(&today, member), column(&before, member));
         }
 
-        site.run(&["value", "sync", "first", "folder"])?;
+        site.run(&["value", "sync", "--allow-private", "first", "folder"])?;
         assert_eq!(column(&status()?, "state")[0], "pending");
-        site.run(&["value", "sync", "second", "folder"])?;
+        site.run(&["value", "sync", "--allow-private", "second", "folder"])?;
         // Only the reports of 0.4 name no version, and so count again.
         let confirmed = if recording.ends_with("0.4.0/files") { "applied" } else { "pending" };
         assert_eq!(column(&status()?, "state"), json!([confirmed, "pending", "pending"]));
@@ -192,7 +192,7 @@ fn folders_are_taken_over_without_a_download() -> Result<()> {
 fn the_last_good_version_comes_back() -> Result<()> {
     for recording in recorded("files")? {
         let site = Site::start(&recording)?;
-        site.run(&["value", "sync", "second", "folder"])?;
+        site.run(&["value", "sync", "--allow-private", "second", "folder"])?;
         site.run(&["value", "sync", "second/alerts.yml", "file"])?;
         for follower in ["unconfirmed", "unconfirmed-file"] {
             let verdict = site.follow(follower, &format!("{ACCEPTING}; grep -q first live/alerts.yml"));

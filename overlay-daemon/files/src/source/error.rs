@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use overlay_client::ValueError;
 
@@ -25,6 +26,17 @@ pub enum SyncError {
     /// The input has changed while it was read.
     #[error("{} has changed while it was read. Try again when it is complete, or use a copy", .0.display())]
     Changed(PathBuf),
+    /// A program has not closed a file in time, so the file may be incomplete.
+    #[error("{} is still open for writing after {timeout:?}. Let its writer finish, or use --exclude. To sync files that stay open, pass --writer-timeout 0s", path.display())]
+    Unfinished {
+        /// Its path.
+        path: PathBuf,
+        /// How long the sync has waited.
+        timeout: Duration,
+    },
+    /// A sync would show a file to more readers than its owner may expect.
+    #[error("{0}")]
+    Exposing(String),
     /// The input can't be had, or can't be expressed as these keys.
     #[error("{0}")]
     Invalid(String),
@@ -36,6 +48,11 @@ pub enum SyncError {
 impl SyncError {
     pub(crate) fn reading(path: &Path) -> impl Fn(io::Error) -> Self + '_ {
         move |source| Self::Read { path: path.to_owned(), source }
+    }
+
+    /// Whether the input is there, and the source refuses to publish it as it is.
+    pub(super) fn is_withheld(&self) -> bool {
+        matches!(self, Self::Unfinished { .. } | Self::Exposing(_))
     }
 
     /// Adds the advice for a failure that concerns only a part of the folder `root`.

@@ -1,65 +1,78 @@
-//! Warns of files that a sync would show to more readers than their owner may expect.
+//! Refuses files that a sync would show to more readers than their owner may expect.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use super::error::SyncError;
 use super::snapshot::Snapshot;
-use crate::log::Log;
 
 /// So many symlinks of a snapshot are named. The others are counted.
 const MAX_NAMED_SYMLINKS: usize = 10;
-const READABLE_BY_ALL: u32 = 0o004;
+const READABLE_BY_OTHERS: u32 = 0o004;
+const SEARCHABLE_BY_OTHERS: u32 = 0o001;
 
-/// The warnings that a source has given, so that it does not repeat them at each sync.
-#[derive(Debug, Default)]
-pub(super) struct Exposure {
-    /// Those for the last snapshot.
-    symlink_warnings: BTreeSet<String>,
-    has_named_private_file: bool,
+/// What happens to a file that other users of this machine can't read. A value has no such permissions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Private {
+    /// It may be a secret that nobody meant to share.
+    Refuse,
+    /// Its copies may be readable.
+    Allow,
 }
 
-impl Exposure {
-    /// Looks at a snapshot of `root`. It blocks.
-    pub(super) fn warn(&mut self, root: &Path, snapshot: &Snapshot, log: &Log) {
-        let paths = snapshot.paths();
-        let warnings = symlink_warnings(root.ancestors().skip(1).chain(paths.iter().map(PathBuf::as_path)));
-        for warning in warnings.difference(&self.symlink_warnings) {
-            log.warn(warning.clone());
-        }
-        self.symlink_warnings = warnings;
-
-        if !self.has_named_private_file
-            && let Some(warning) = paths.iter().find_map(|path| private_file_warning(path))
-        {
-            log.warn(warning);
-            self.has_named_private_file = true;
-        }
+/// Checks a snapshot of `root`. It blocks.
+pub(super) fn check(root: &Path, snapshot: &Snapshot, private: Private) -> Result<(), SyncError> {
+    let paths = snapshot.paths();
+    check_symlinks(root.ancestors().skip(1).chain(paths.iter().map(PathBuf::as_path)))?;
+    match private {
+        Private::Refuse => check_modes(root, &paths),
+        Private::Allow => Ok(()),
     }
 }
 
-fn private_file_warning(path: &Path) -> Option<String> {
-    let file = fs::metadata(path).ok().filter(|file| file.is_file() && file.mode() & READABLE_BY_ALL == 0)?;
-    let mode = file.mode() & 0o777;
-    Some(format!(
-        "{} has the mode {mode:o}, but will be readable by all unless the followers use --mode",
+fn check_modes(root: &Path, paths: &[PathBuf]) -> Result<(), SyncError> {
+    let mut private = paths.iter().filter_map(|path| Some((path, private_mode(root, path)?)));
+    let Some((path, mode)) = private.next() else { return Ok(()) };
+    let others = match private.count() {
+        0 => String::new(),
+        count => format!(" (and {count} more)"),
+    };
+    Err(SyncError::Exposing(format!(
+        "{}{others} has the mode {mode:o}, but its copies would be readable by all. Use --exclude, or pass \
+         --allow-private, and give the followers --mode 600 if it is a secret",
         path.display()
-    ))
+    )))
 }
 
-fn symlink_warnings<'a>(paths: impl Iterator<Item = &'a Path>) -> BTreeSet<String> {
-    let mut all = paths.filter_map(symlink_warning);
-    let mut warnings: BTreeSet<String> = all.by_ref().take(MAX_NAMED_SYMLINKS).collect();
+/// The mode of a file that others can't read, or of a folder that hides its files from them. The folder `root` itself
+/// doesn't count, since `mktemp -d` makes a private one for any content.
+fn private_mode(root: &Path, path: &Path) -> Option<u32> {
+    let metadata = fs::metadata(path).ok()?;
+    let is_private = if metadata.is_dir() {
+        path != root && metadata.mode() & SEARCHABLE_BY_OTHERS == 0
+    } else {
+        metadata.mode() & READABLE_BY_OTHERS == 0
+    };
+    is_private.then(|| metadata.mode() & 0o777)
+}
+
+fn check_symlinks<'a>(paths: impl Iterator<Item = &'a Path>) -> Result<(), SyncError> {
+    let mut all = paths.filter_map(describe_escaping_symlink);
+    let mut links: Vec<String> = all.by_ref().take(MAX_NAMED_SYMLINKS).collect();
+    if links.is_empty() {
+        return Ok(());
+    }
     let unnamed = all.count();
     if unnamed > 0 {
-        warnings.insert(format!("the Git checkout has {unnamed} more links that lead out of it"));
+        links.push(format!("so do {unnamed} more"));
     }
-    warnings
+    let advice = "Remove such a link, use --exclude, or sync its target by that path";
+    Err(SyncError::Exposing(format!("{}. {advice}", links.join("; "))))
 }
 
-/// Whoever can commit a symlink chooses which of this machine's files is synced.
-fn symlink_warning(path: &Path) -> Option<String> {
+/// Whoever can commit a symlink would choose which of this machine's files is synced.
+fn describe_escaping_symlink(path: &Path) -> Option<String> {
     // With a `/` at its end, the path would mean the symlink's target.
     let symlink = Some(path.components().as_path()).filter(|symlink| symlink.is_symlink())?;
     let folder = std::path::absolute(symlink).ok()?.parent()?.canonicalize().ok()?;
@@ -70,9 +83,5 @@ fn symlink_warning(path: &Path) -> Option<String> {
     if target.strip_prefix(checkout).is_ok_and(is_checked_out) {
         return None;
     }
-    Some(format!(
-        "the link {} leads out of its Git checkout, so {} is synced. If you don't mean that, remove it or use --exclude",
-        symlink.display(),
-        target.display()
-    ))
+    Some(format!("the link {} leads out of its Git checkout, to {}", symlink.display(), target.display()))
 }

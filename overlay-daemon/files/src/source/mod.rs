@@ -21,10 +21,12 @@ mod path_input;
 mod body;
 pub(crate) mod attempts;
 mod publish;
+mod renewal;
 mod schedule;
 
 pub use error::SyncError;
 pub use exclude::Exclude;
+pub use exposure::Private;
 pub use input::Input;
 pub use path_input::{DEFAULT_WRITER_TIMEOUT, Empty, PathInput, PathOptions};
 pub use publish::{Source, Synced};

@@ -1,6 +1,5 @@
 //! A file or a folder on a disk as an input. It is read when nobody is writing it.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -9,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::error::SyncError;
 use super::exclude::{Exclude, Excludes};
-use super::exposure::Exposure;
+use super::exposure::{self, Private};
 use super::input::Input;
 use super::snapshot::Snapshot;
 use super::writers::Writers;
@@ -43,9 +42,11 @@ pub struct PathOptions {
     pub empty: Empty,
     /// What is left out of a folder, besides the defaults.
     pub excludes: Vec<Exclude>,
-    /// How long to wait for a program to close a file. After that, the file is read as it is.
+    /// What happens to files that other users can't read.
+    pub private: Private,
+    /// How long a reading waits for a program to close a file, before it fails. Zero reads open files as they are.
     pub writer_timeout: Duration,
-    /// Gets what there is to say about the files.
+    /// Gets the news that a reading waits.
     pub log: Log,
 }
 
@@ -59,8 +60,9 @@ pub struct PathInput {
     scanner: Arc<Mutex<Scanner>>,
     writer_timeout: Duration,
     log: Log,
+    private: Private,
     has_read: bool,
-    /// None if the last scan has failed.
+    /// None if the last scan has failed, or a file had a writer.
     last_read: Option<Snapshot>,
 }
 
@@ -71,9 +73,6 @@ struct Scanner {
     empty: Empty,
     excludes: Excludes,
     writers: Writers,
-    /// Files that have stayed open beyond the timeout. They hold up no other sync until they were closed.
-    overdue: BTreeSet<PathBuf>,
-    exposure: Exposure,
 }
 
 impl Scanner {
@@ -81,8 +80,7 @@ impl Scanner {
         self.writers.take_events();
         let scanned = Snapshot::scan_without(&self.path, &self.excludes);
         match &scanned {
-            // This notices that an overdue file was closed, and watches for the writer of a first file.
-            Ok(snapshot) if !self.overdue.is_empty() => drop(self.awaited_files(snapshot)),
+            // This watches for the writer of a first file.
             Ok(snapshot) if snapshot.count_files() == 0 => self.writers.watch(&snapshot.paths()),
             Err(SyncError::Missing(path)) => self.writers.watch(std::slice::from_ref(path)),
             _ => {}
@@ -93,13 +91,6 @@ impl Scanner {
             (scanned, _) => scanned,
         }
     }
-
-    /// The files that are being written, and are not overdue.
-    fn awaited_files(&mut self, snapshot: &Snapshot) -> BTreeSet<PathBuf> {
-        let unfinished = self.writers.unfinished(&snapshot.paths());
-        self.overdue.retain(|path| unfinished.contains(path));
-        &unfinished - &self.overdue
-    }
 }
 
 impl PathInput {
@@ -109,23 +100,22 @@ impl PathInput {
         let log = Log::new(|_| ());
         Self::with_options(
             path,
-            PathOptions { empty, excludes: Vec::new(), writer_timeout: DEFAULT_WRITER_TIMEOUT, log },
+            PathOptions {
+                empty,
+                excludes: Vec::new(),
+                private: Private::Refuse,
+                writer_timeout: DEFAULT_WRITER_TIMEOUT,
+                log,
+            },
         )
     }
 
     /// The same with other options.
     #[must_use]
     pub fn with_options(path: PathBuf, options: PathOptions) -> Self {
-        let PathOptions { empty, excludes, writer_timeout, log } = options;
-        let scanner = Scanner {
-            path,
-            empty,
-            excludes: Excludes::with_defaults(excludes),
-            writers: Writers::new(),
-            overdue: BTreeSet::new(),
-            exposure: Exposure::default(),
-        };
-        Self { scanner: Arc::new(Mutex::new(scanner)), writer_timeout, log, has_read: false, last_read: None }
+        let PathOptions { empty, excludes, private, writer_timeout, log } = options;
+        let scanner = Scanner { path, empty, excludes: Excludes::with_defaults(excludes), writers: Writers::new() };
+        Self { scanner: Arc::new(Mutex::new(scanner)), writer_timeout, log, private, has_read: false, last_read: None }
     }
 
     async fn with_scanner<T: Send + 'static>(
@@ -161,18 +151,13 @@ impl PathInput {
         loop {
             let look_began = Instant::now();
             let scanned = snapshot.clone();
-            let awaited = self.with_scanner(move |scanner| scanner.awaited_files(&scanned)).await?;
-            let Some(file) = awaited.first().map(|file| file.display().to_string()) else { return Ok(snapshot) };
+            let mut unfinished = self.with_scanner(move |scanner| scanner.writers.unfinished(&scanned.paths())).await?;
+            let Some(path) = unfinished.pop_first() else { return Ok(snapshot) };
             let Some(remaining) = timeout.checked_sub(began.elapsed()) else {
-                self.log.warn(format!(
-                    "{file} is still open for writing after {timeout:?}, and is synced as it is. If it is incomplete, raise \
-                     --writer-timeout"
-                ));
-                self.with_scanner(|scanner| scanner.overdue.extend(awaited)).await?;
-                return Ok(snapshot);
+                return Err(SyncError::Unfinished { path, timeout });
             };
             if !is_announced {
-                self.log.info(format!("waiting up to {timeout:?} for a program to close {file}"));
+                self.log.info(format!("waiting for a program to close {}", path.display()));
                 is_announced = true;
             }
             sleep(pause_after(look_began).min(remaining)).await;
@@ -181,20 +166,17 @@ impl PathInput {
     }
 
     async fn scan_when_complete(&self) -> Result<Snapshot, SyncError> {
-        let mut snapshot =
+        let snapshot =
             if self.has_read { self.scan_until_quiet(self.last_read.clone()).await? } else { self.scan().await? };
-        if self.last_read.as_ref() == Some(&snapshot) {
+        if self.last_read.as_ref() == Some(&snapshot) || self.writer_timeout.is_zero() {
             return Ok(snapshot);
         }
-        if !self.writer_timeout.is_zero() {
-            snapshot = self.wait_for_writers(snapshot).await?;
-        }
-        let log = self.log.clone();
-        let warn = move |scanner: &mut Scanner| {
-            scanner.exposure.warn(&scanner.path, &snapshot, &log);
-            snapshot
-        };
-        self.with_scanner(warn).await
+        self.wait_for_writers(snapshot).await
+    }
+
+    async fn check_exposure(&self, snapshot: Snapshot) -> Result<Snapshot, SyncError> {
+        let private = self.private;
+        self.with_scanner(move |scanner| exposure::check(&scanner.path, &snapshot, private).map(|()| snapshot)).await?
     }
 }
 
@@ -207,7 +189,8 @@ impl Input for PathInput {
         let scanned = self.scan_when_complete().await;
         self.has_read = true;
         self.last_read = scanned.as_ref().ok().cloned();
-        scanned
+        // Refused files count as read, so that only their next change ends `changed`.
+        self.check_exposure(scanned?).await
     }
 
     async fn changed(&mut self) {

@@ -108,6 +108,20 @@ impl Source {
         attempts::sync(self, input).await
     }
 
+    /// Makes the keys equal to the set.
+    pub(super) async fn commit(&self, set: &ValueSet, taken: TakenVersion) -> Result<(), ValueError> {
+        let key = self.keys.topic();
+        let mut options = SetOptions::default();
+        if let Some(ttl) = self.ttl {
+            let lifetime = if key.is_some() { lifetime_from_version(ttl, taken.at.elapsed()) } else { ttl };
+            options = options.with_ttl(lifetime);
+        }
+        match key {
+            Some(key) => self.values.finish_set(&key, taken.version, set, options).await,
+            None => self.values.replace(&self.keys, taken.version, set, options).await,
+        }
+    }
+
     /// Returns the values, and the number of bytes that were uploaded for them.
     async fn collect(&self, drafts: Vec<Draft>) -> Result<(ValueSet, u64), SyncError> {
         let mut set = ValueSet::default();
@@ -194,15 +208,7 @@ impl Destination for Source {
         let warnings = warnings(&drafts);
 
         let (set, uploaded_bytes) = self.collect(drafts).await?;
-        let mut options = SetOptions::default();
-        if let Some(ttl) = self.ttl {
-            let lifetime = if key.is_some() { lifetime_from_version(ttl, taken.at.elapsed()) } else { ttl };
-            options = options.with_ttl(lifetime);
-        }
-        match key {
-            Some(key) => self.values.finish_set(&key, taken.version, &set, options).await?,
-            None => self.values.replace(&self.keys, taken.version, &set, options).await?,
-        }
+        self.commit(&set, taken).await?;
         Ok(Synced { keys: self.keys.clone(), content, files, uploaded_bytes, warnings })
     }
 }

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
-use overlay_client::{Change, ObjectName, REPORT_PREFIX, TopicFilter, Unknown, Value, ValueState};
+use overlay_client::{Change, ObjectName, REPORT_PREFIX, TopicFilter, Unknown, Value, ValueError, ValueState};
 use tokio::time::Instant;
 
 use super::error::SyncError;
@@ -27,6 +27,8 @@ const SHORTEST_RENEWAL: Duration = Duration::from_millis(250);
 #[derive(Debug, Default)]
 struct Schedule {
     due: Option<Instant>,
+    /// When the values need a new lifetime, even if the input can't be synced.
+    renewal: Option<Instant>,
     /// When to sync again, for as long as the keys are unknown.
     unknown_due: Option<Instant>,
     remembers_since: Option<SystemTime>,
@@ -71,6 +73,11 @@ impl Schedule {
         self.unknown_due = self.unknown_due.map(|_| now + UNKNOWN_RETRY);
     }
 
+    /// The watch is not read while a sync waits for a writer, so it may show this write too late for a short lifetime.
+    fn handle_write(&mut self, now: Instant) {
+        self.renewal = self.ttl.and_then(|ttl| now.checked_add(SHORTEST_RENEWAL.max(ttl / 2)));
+    }
+
     /// Renews a value at half its lifetime. Both ends of that are times of the mesh, so this machine's clock may be wrong.
     fn handle_value(&mut self, value: &Value, now: Instant) {
         self.drift.handle_watched(Some(content_name(value)), now);
@@ -78,6 +85,7 @@ impl Schedule {
         let lifetime = value.expires().and_then(|expires| expires.duration_since(written).ok());
         let lifetime = lifetime.into_iter().chain(self.ttl).min();
         if let Some(time) = lifetime.and_then(|lifetime| now.checked_add(SHORTEST_RENEWAL.max(lifetime / 2))) {
+            self.renewal = Some(self.renewal.map_or(time, |renewal| renewal.min(time)));
             self.sync_by(time);
         }
     }
@@ -106,7 +114,8 @@ impl Source {
     /// The mesh refuses the token or the request before any sync has worked. Every other failure is logged and retried.
     pub async fn keep_synced<I: Input>(&self, input: &mut I) -> Result<Infallible, SyncError> {
         let mut changes = Changes::new(self.values.clone(), vec![self.keys.clone()]);
-        let mut schedule = Schedule { ttl: self.ttl, ..Schedule::default() };
+        // The values of an earlier run may be about to expire.
+        let mut schedule = Schedule { ttl: self.ttl, renewal: Some(Instant::now()), ..Schedule::default() };
         let mut backoff = backoff(LONGEST_PAUSE);
         let mut warning = LastWarning::default();
         let mut file_warnings = Vec::new();
@@ -122,6 +131,7 @@ impl Source {
             match synced {
                 Ok(synced) => {
                     has_synced = true;
+                    schedule.handle_write(Instant::now());
                     backoff.reset();
                     warning.clear();
                     for new in synced.warnings.iter().filter(|text| !file_warnings.contains(*text)) {
@@ -136,8 +146,24 @@ impl Source {
                 Err(error) => {
                     warning.raise(&self.log, format!("{} is not synced, and is tried again: {error}", self.keys));
                     schedule.sync_by(Instant::now() + backoff.next_delay());
+                    if error.is_withheld() {
+                        self.renew_if_due(&mut schedule).await;
+                    }
                 }
             }
+        }
+    }
+
+    async fn renew_if_due(&self, schedule: &mut Schedule) {
+        let Some(renewal) = schedule.renewal else { return };
+        if renewal > Instant::now() {
+            schedule.sync_by(renewal);
+            return;
+        }
+        match self.renew().await {
+            Ok(()) => schedule.handle_write(Instant::now()),
+            Err(ValueError::Unknown(_)) => {} // There is no whole version to keep.
+            Err(error) => self.log.warn(format!("the last version of {} is not renewed: {error}", self.keys)),
         }
     }
 

@@ -18,8 +18,9 @@ use crate::cli::size;
 
 const SYNC_HELP: &str = "\
 A key takes a file, or a folder as one archive, which followers switch at once. A prefix takes a folder, with a key \
-for each file, and loses its other keys. Links are followed. '.git', 'lost+found', editors' swap and lock files, and \
-names that begin with '..' are left out. Large content that has not changed is not uploaded again.
+for each file, and loses its other keys. Links are followed, but one that leads out of its Git checkout is refused. \
+'.git', 'lost+found', editors' swap and lock files, and names that begin with '..' are left out. \
+Large content that has not changed is not uploaded again.
 
 If you sync to a single key, the command prints the hash of the version, which you can pass to 'value status \
 --content'.
@@ -109,10 +110,13 @@ pub struct SyncArgs {
     /// it. May be repeated
     #[arg(long, value_name = "PATTERN")]
     pub(super) exclude: Vec<Exclude>,
-    /// How long to wait for a program to close a file that it writes. The file is then synced as it is. 0s never waits
-    /// [default: 60s, or a quarter of --ttl if that is less]
+    /// How long to wait for a program to close a file that it writes. The sync then fails, while --watch warns and goes
+    /// on waiting. 0s syncs open files as they are [default: 60s]
     #[arg(long, value_name = "DURATION", value_parser = overlay_service::duration::parse_any)]
     pub(super) writer_timeout: Option<Duration>,
+    /// Accept files that other users can't read, although their copies may be readable. See --mode of 'value follow'
+    #[arg(long)]
+    pub(super) allow_private: bool,
     /// Accept a folder that is missing or has no files
     #[arg(long)]
     pub(super) allow_empty: bool,

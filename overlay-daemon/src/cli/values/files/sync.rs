@@ -1,9 +1,10 @@
 //! `overlay-daemon value sync`.
 
+use std::fs;
 use std::path::Path;
 
 use overlay_client::{TokenFile, Values};
-use overlay_files::source::{DEFAULT_WRITER_TIMEOUT, Empty, PathInput, PathOptions, Source, SyncError};
+use overlay_files::source::{DEFAULT_WRITER_TIMEOUT, Empty, PathInput, PathOptions, Private, Source, SyncError};
 
 use super::args::SyncArgs;
 use super::context::{catch_termination, log, note_path_as_key};
@@ -17,7 +18,7 @@ pub(super) async fn run(args: SyncArgs) -> Result<(), CliError> {
     confirm_all(&args.keys, args.all)?;
     note_folder(args.keys.as_str());
     note_path_as_key(args.keys.as_str(), "PATH KEYS");
-    note_expanded_prefix(&args);
+    check_expanded_prefix(&args)?;
     check_excludes(&args)?;
     if !args.watch {
         return once(&args).await;
@@ -30,14 +31,20 @@ pub(super) async fn run(args: SyncArgs) -> Result<(), CliError> {
     }
 }
 
-/// Without quotes, a shell turns `flags/*` into the name of the folder's only file.
-fn note_expanded_prefix(args: &SyncArgs) {
-    let key = args.keys.as_str();
-    if args.path.is_dir() && Path::new(key).is_file() {
-        stderr::print_line(format_args!(
-            "note: the whole folder goes to the key {key}. If you mean a prefix, quote its '*'"
-        ));
+/// Without quotes, a shell turns `flags/*` into the path of the folder's only file. Its key would become an archive.
+fn check_expanded_prefix(args: &SyncArgs) -> Result<(), CliError> {
+    let key = Path::new(args.keys.as_str());
+    let Some(folder) = key.parent().filter(|_| args.path.is_dir() && key.is_file()) else { return Ok(()) };
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let matches = entries.filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")).count();
+    if matches != 1 {
+        return Ok(());
     }
+    Err(CliError::Usage(format!(
+        "the key {} is also a file, so the shell may have expanded a prefix: quote its '*'. To sync the whole folder to \
+         that key, run the command in another folder",
+        args.keys
+    )))
 }
 
 /// A pattern that begins with the folder's own path would leave nothing out, unless the folder has that path inside too.
@@ -81,12 +88,16 @@ fn source(args: &SyncArgs, values: Values) -> Source {
 }
 
 fn input(args: &SyncArgs) -> PathInput {
-    // A renewal waits for writers too, and the values must not expire meanwhile.
-    let default_timeout = args.ttl.map_or(DEFAULT_WRITER_TIMEOUT, |ttl| DEFAULT_WRITER_TIMEOUT.min(ttl / 4));
+    let mut writer_timeout = args.writer_timeout.unwrap_or(DEFAULT_WRITER_TIMEOUT);
+    // A watch renews its values between two waits, and they must not expire during one.
+    if let Some(ttl) = args.ttl.filter(|_| args.watch) {
+        writer_timeout = writer_timeout.min(ttl / 4);
+    }
     let options = PathOptions {
         empty: if args.allow_empty { Empty::Allow } else { Empty::Refuse },
         excludes: args.exclude.clone(),
-        writer_timeout: args.writer_timeout.unwrap_or(default_timeout),
+        private: if args.allow_private { Private::Allow } else { Private::Refuse },
+        writer_timeout,
         log: log(args.quiet),
     };
     PathInput::with_options(args.path.clone(), options)

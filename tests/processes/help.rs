@@ -58,6 +58,24 @@ fn a_key_in_place_of_an_object_gets_the_command_for_values_as_a_hint() -> Result
 }
 
 #[test]
+fn content_that_begins_like_the_option_for_help_is_an_error() -> Result<()> {
+    for (typed, code) in [
+        ("value set greeting -hello", 2),
+        ("pub news -hello", 2),
+        ("pub news -Verbose", 2),
+        ("pub news -qh", 2),
+        ("pub news -q -h", 0),
+        ("pub news --help -hello", 0),
+        ("pub -V", 0),
+    ] {
+        let output = Command::new(programs::built("overlay-daemon")?).args(typed.split(' ')).output()?;
+        let names_fix = String::from_utf8_lossy(&output.stderr).contains("use '-- -");
+        ensure!(output.status.code() == Some(code) && names_fix == (code == 2), "{typed}: {output:?}");
+    }
+    Ok(())
+}
+
+#[test]
 fn help_is_also_a_command() -> Result<()> {
     for (program, command) in
         [("overlay-daemon", &[][..]), ("overlay-daemon", &["value", "set"]), ("overlay-operator", &[])]

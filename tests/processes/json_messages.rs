@@ -68,7 +68,7 @@ fn pub_decodes_lines_and_json_by_their_mark_and_keeps_other_bytes() -> Result<()
     let cut_short = [utf16("c\n"), b"d".to_vec()].concat();
     for (content, options, ids, error) in [
         (utf16("[\"é\"]"), &["--json"][..], 1, None),
-        (utf16("aĊ\nb\n"), &["--lines"], 2, None),
+        (utf16("aĊ\r\nb\n"), &["--lines"], 2, None),
         (cut_short, &["--lines"], 1, Some("line 2: not valid UTF-16LE")),
         (b"caf\xe9\n".to_vec(), &["--lines"], 1, None),
         (utf16("e"), &[], 1, None),

@@ -16,7 +16,7 @@ const ESCAPED: &str = r"a\u001b]0;title\u0007\u009b\u000db";
 fn on_terminal(folder: &Path, program: &str, arguments: &[&str]) -> Result<String> {
     let mut command = Command::new("python3");
     command.args(["-c", "import pty, sys; pty.spawn(sys.argv[1:])"]).arg(programs::built(program)?).args(arguments);
-    command.env("KUBECONFIG", folder.join("none")).env_remove("KUBERNETES_SERVICE_HOST");
+    command.env("KUBECONFIG", folder.join("none")).env_remove("KUBERNETES_SERVICE_HOST").env("TERM", "xterm");
     Ok(String::from_utf8(command.current_dir(folder).stdin(Stdio::null()).output()?.stdout)?)
 }
 
@@ -82,6 +82,16 @@ fn values_and_objects_neither_overwrite_nor_reorder_a_line() -> Result<()> {
         let is_raw = shown.contains(['\r', '\u{9b}', '\u{202e}']);
         ensure!(shown.contains(r"\u202e") && !is_raw, "{arguments:?}: {shown:?}");
     }
+    fs::write(mesh.folder().join(key), vec![7; 100_000])?;
+    for arguments in [&["put", key][..], &["value", "set", key, "--file", key]] {
+        let arguments = [arguments, &["--socket", socket.to_str().unwrap_or_default()]].concat();
+        let shown = on_terminal(mesh.folder(), "overlay-daemon", &arguments)?;
+        ensure!(
+            shown.contains(r"key\u202e") && !shown.contains('\u{202e}'),
+            "the progress of {arguments:?}: {shown:?}"
+        );
+    }
+    run(&["value", "set", key, content])?;
     ensure!(run(&["value", "get", key])? == content, "a pipe gets the exact bytes");
     Ok(())
 }

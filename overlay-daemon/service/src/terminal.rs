@@ -1,7 +1,8 @@
 //! Keeps text from files, names and peers from controlling the user's terminal.
 
 use std::borrow::Cow;
-use std::{io, process};
+use std::ffi::OsString;
+use std::{env, io, process};
 
 use clap::Parser;
 use clap::builder::Styles;
@@ -37,6 +38,9 @@ fn controls_terminal(character: char) -> bool {
 #[must_use]
 pub fn parse_arguments<P: Parser>() -> P {
     P::try_parse().unwrap_or_else(|error| {
+        if let Some(error) = refuse_accidental_help(&error, env::args_os().skip(1)) {
+            error.exit();
+        }
         let error = suggest_nested_command(shorten(error), &P::command());
         let error = suggest_separator(error);
         // Without colours, every control character in the message is the user's.
@@ -47,6 +51,28 @@ pub fn parse_arguments<P: Parser>() -> P {
         let _closed = output.write_all(escaped.as_bytes()).and_then(|()| output.flush());
         process::exit(error.exit_code())
     })
+}
+
+/// clap reads `-hello` as `-h` and more options. It would print the help and succeed, although nothing was done.
+fn refuse_accidental_help(error: &clap::Error, mut arguments: impl Iterator<Item = OsString>) -> Option<clap::Error> {
+    let requests: &[&str] = match error.kind() {
+        ErrorKind::DisplayHelp => &["-h", "--help"],
+        ErrorKind::DisplayVersion => &["-V", "--version"],
+        _ => return None,
+    };
+    let letter = requests.first()?.trim_start_matches('-');
+    let is_cluster = |word: &str| word.starts_with('-') && !word.starts_with("--") && word.contains(letter);
+    // clap stops at the first of these.
+    let word = arguments.find_map(|word| {
+        let word = word.to_string_lossy();
+        (requests.contains(&&*word) || is_cluster(&word)).then(|| word.into_owned())
+    })?;
+    if requests.contains(&&*word) {
+        return None;
+    }
+    let word = escape(&excerpt(&word)).into_owned();
+    let message = format!("unexpected argument '{word}' found\n\n  tip: to pass it as a value, use '-- {word}'\n");
+    Some(clap::Error::raw(ErrorKind::UnknownArgument, message))
 }
 
 /// clap would repeat a wrong argument whole.

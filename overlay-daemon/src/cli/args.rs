@@ -108,7 +108,7 @@ pub struct PublishArgs {
     /// Publish the content of this file. '-' stands for standard input
     #[arg(long, short = 'f', value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// Publish each line of the input as a message, without its newline
+    /// Publish each line of the input as a message, without its LF or CRLF
     #[arg(long, short = 'l')]
     pub lines: bool,
     /// The media type of the message, such as application/json

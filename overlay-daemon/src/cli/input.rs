@@ -26,6 +26,8 @@ pub(super) struct InputMessage {
 struct PayloadBuilder {
     bytes: BytesMut,
     is_oversized: bool,
+    /// Whether the line so far ends with a CR, which is not in `bytes` yet: it may be the start of CRLF.
+    has_pending_cr: bool,
 }
 
 impl PayloadBuilder {
@@ -38,12 +40,25 @@ impl PayloadBuilder {
         }
     }
 
+    /// Adds a part of a line, without its LF. A CR at its end counts only if more of the line follows.
+    fn add_to_line(&mut self, part: &[u8]) {
+        if part.is_empty() {
+            return;
+        }
+        if self.has_pending_cr {
+            self.add(b"\r");
+        }
+        let without_cr = part.strip_suffix(b"\r");
+        self.has_pending_cr = without_cr.is_some();
+        self.add(without_cr.unwrap_or(part));
+    }
+
     fn is_empty(&self) -> bool {
         self.bytes.is_empty() && !self.is_oversized
     }
 
     fn take(&mut self) -> Option<Bytes> {
-        let Self { bytes, is_oversized } = std::mem::take(self);
+        let Self { bytes, is_oversized, .. } = std::mem::take(self);
         (!is_oversized).then(|| bytes.freeze())
     }
 }
@@ -53,7 +68,7 @@ impl PayloadBuilder {
 pub(super) enum Split {
     /// The whole input is one message.
     None,
-    /// Each line is a message, without its newline.
+    /// Each line is a message, without its LF or CRLF.
     Lines,
 }
 
@@ -149,7 +164,10 @@ impl Input {
                 self.is_skipping_line = newline.is_none();
                 continue;
             }
-            self.payload.add(&part[..newline.unwrap_or(part.len())]);
+            match self.split {
+                Split::None => self.payload.add(part),
+                Split::Lines => self.payload.add_to_line(&part[..newline.unwrap_or(part.len())]),
+            }
             reader.consume(consumed);
             // Return an oversized message at once, since its end may never come through a pipe.
             if self.payload.is_oversized {
@@ -198,7 +216,8 @@ mod tests {
             (b"a\nb\n", Split::None, vec!["a\nb\n"]),
             (b"a\nb\n", Split::Lines, vec!["a", "b"]),
             (b"a\n\nb", Split::Lines, vec!["a", "", "b"]),
-            (b"a\r\n", Split::Lines, vec!["a\r"]),
+            (b"a\r\n", Split::None, vec!["a\r\n"]),
+            (b"a\r\n\r\nb\rc\r\r\nd\r", Split::Lines, vec!["a", "", "b\rc\r", "d"]),
         ] {
             for buffer in [1, 2, 64] {
                 let expected: Vec<_> = expected.iter().map(|text| Some(Bytes::from_static(text.as_bytes()))).collect();

@@ -1,6 +1,7 @@
 //! Progress bars on standard error, if that is a terminal.
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use overlay_service::terminal::escape;
 
 pub(super) struct ProgressBars(MultiProgress);
 
@@ -11,7 +12,7 @@ impl ProgressBars {
     }
 
     /// A bar that vanishes when it is dropped.
-    pub(super) fn bar(&self, label: String, size: Option<u64>) -> ProgressBar {
+    pub(super) fn bar(&self, label: &str, size: Option<u64>) -> ProgressBar {
         let (bar, template) = match size {
             Some(size) => {
                 (ProgressBar::new(size), "{prefix:20!} {wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta} {msg}")
@@ -19,7 +20,7 @@ impl ProgressBars {
             None => (ProgressBar::no_length(), "{prefix:20!} {bytes} {bytes_per_sec} {msg}"),
         };
         let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
-        self.0.add(bar.with_style(style).with_prefix(label))
+        self.0.add(bar.with_style(style).with_prefix(escape(label).into_owned()))
     }
 
     /// Hides the bars while something else is printed.

@@ -15,6 +15,7 @@ use ureq::http::{Request, Response};
 
 use super::{agent, validate};
 
+mod backup;
 mod commands;
 mod json;
 mod refusals;
@@ -41,7 +42,11 @@ struct Application {
 
 impl Application {
     fn start(values: &str) -> Result<Self> {
-        let mesh = Mesh::start(&manifest(values))?;
+        Self::of(&manifest(values))
+    }
+
+    fn of(manifest: &str) -> Result<Self> {
+        let mesh = Mesh::start(manifest)?;
         let daemons = mesh.ready()?;
         let ready = mesh.event("ready")?;
         let [url, token_file] =

@@ -23,6 +23,13 @@ impl ValueSet {
         Self(Drafts::with_capacity(bytes))
     }
 
+    /// Gives the values that are added from now on a lifetime of their own, in place of the request's. This is for the
+    /// sidecar, and any version may change it.
+    #[doc(hidden)]
+    pub fn set_next_ttl_ms(&mut self, ttl_ms: Option<u64>) {
+        self.0.set_next_ttl_ms(ttl_ms);
+    }
+
     /// Adds a value of at most 64 KiB. [`Values::add`] also takes larger ones. The content type may be empty, as
     /// for [`SetOptions::with_content_type`](crate::SetOptions::with_content_type).
     ///

@@ -14,6 +14,12 @@ pub fn rfc3339(unix_ms: u64) -> Option<String> {
     time.format(&Rfc3339).ok()
 }
 
+/// Parses RFC 3339 into milliseconds since 1970. An earlier time gives 0.
+pub(crate) fn parse_rfc3339(text: &str) -> Option<u64> {
+    let time = OffsetDateTime::parse(text, &Rfc3339).ok()?;
+    Some(u64::try_from(time.unix_timestamp_nanos() / 1_000_000).unwrap_or(0))
+}
+
 /// Formats a duration in its two largest units, such as `2h1m`.
 pub fn duration(seconds: u64) -> String {
     match seconds {

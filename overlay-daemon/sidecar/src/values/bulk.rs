@@ -137,6 +137,7 @@ pub(crate) async fn replace(
     let version = parameters.version.ok_or_else(|| Problem::bad_request(NO_VERSION))?;
     let values = values(&sidecar, &token);
     let (body, mut room) = Body::read(&sidecar, request).await?;
+    let body = Body { input: body.input.as_of(version), ..body };
     let (set, written) = body.load(&values, Some(prefix)).await?;
     room.memory.set(set.bytes());
     values.replace(prefix, version, &set, parameters.options.clone()).await?;

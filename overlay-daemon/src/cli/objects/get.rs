@@ -33,7 +33,7 @@ pub(in crate::cli) async fn get(args: GetArgs) -> Result<(), CliError> {
 }
 
 async fn copy(target: &Target, mut reader: ObjectReader, mut destination: Destination) -> Result<(), CliError> {
-    let bar = target.progress.bar(reader.info().name.to_string(), Some(reader.info().size));
+    let bar = target.progress.bar(&reader.info().name.to_string(), Some(reader.info().size));
     while let Some(bytes) = reader.next_bytes().await? {
         destination.write(&bytes)?;
         bar.inc(bytes.len() as u64);

@@ -70,7 +70,7 @@ async fn put_one(target: &Target, source: &Source<'_>, args: &PutArgs) -> Result
     let mut failed_at = None;
     loop {
         let (bytes, size) = source.open().await.map_err(ObjectError::Source)?;
-        let bar = target.progress.bar(source.to_string(), size);
+        let bar = target.progress.bar(&source.to_string(), size);
         let bytes = InspectReader::new(BufReader::with_capacity(READ_BYTES, bytes), |read| {
             bar.inc(read.len() as u64);
             if read.is_empty() {

@@ -71,7 +71,7 @@ nothing changes. To remove the other keys of a prefix too, use 'value replace'.
 
 Examples:
   echo '{\"flags/a\": true, \"flags/b\": 7}' | overlay-daemon value fill
-  overlay-daemon value fill --lines saved.ndjson
+  overlay-daemon value fill --lines flags.ndjson
 
 Exit code: 0 all keys are set; 1 some may not be; 2 wrong usage.";
 
@@ -85,10 +85,29 @@ all.
 
 Examples:
   overlay-daemon value replace 'revoked/*' -- export-revoked-keys --json
-  overlay-daemon value list 'flags/*' -o json > saved.ndjson
-  overlay-daemon value replace 'flags/*' --lines -- cat saved.ndjson
+  overlay-daemon value replace 'flags/*' --lines -- cat flags.ndjson
 
 Exit code: 0 the prefix is replaced; 1 it is not, or may not be; 2 wrong usage.";
+
+const BACKUP_HELP: &str = "\
+Writes a tar archive with each value's content, its type, and the end that its writer has chosen. The file of --output \
+changes only once the backup is whole, and not if the prefix has no values.
+
+Examples:
+  overlay-daemon value backup 'flags/*' -o flags.tar
+  overlay-daemon value backup '*' | gzip > values.tar.gz
+
+Exit code: 0 all values are saved; 1 they are not, or there are none; 2 wrong usage.";
+
+const RESTORE_HELP: &str = "\
+Afterwards the prefix has exactly the keys of the backup, and a source within it is complete. A value that was set with \
+a lifetime keeps its end, and is left out if that has passed. The others get a new lifetime.
+
+Examples:
+  overlay-daemon value restore 'flags/*' flags.tar
+  gunzip < values.tar.gz | overlay-daemon value restore '*' - --all
+
+Exit code: 0 the prefix is restored; 1 it is not, or may not be; 2 wrong usage.";
 
 /// The commands of `overlay-daemon value` for keys and their contents.
 #[derive(Debug, Subcommand)]
@@ -114,6 +133,12 @@ pub enum KeyCommand {
     /// Replace all keys of a prefix with those that a command prints
     #[command(after_long_help = REPLACE_HELP)]
     Replace(ReplaceArgs),
+    /// Save all values of a prefix, also large ones
+    #[command(after_long_help = BACKUP_HELP)]
+    Backup(BackupArgs),
+    /// Replace all keys of a prefix with those of a backup
+    #[command(after_long_help = RESTORE_HELP)]
+    Restore(RestoreArgs),
 }
 
 /// What all commands for values take.
@@ -196,7 +221,7 @@ pub struct ListArgs {
     /// Keys, or prefixes such as 'flags/*'
     #[arg(default_value = "*", value_name = "KEYS", value_parser = keys)]
     pub(super) keys: Vec<TopicFilter>,
-    /// The output format. JSON has a line for each key, with its content
+    /// The output format. JSON has a line for each key, with content of up to 64 KiB
     #[arg(long, short = 'o', value_enum, default_value = "table", value_name = "FORMAT")]
     pub(super) output: StatusFormat,
     #[command(flatten)]
@@ -268,11 +293,46 @@ pub struct ReplaceArgs {
     pub(super) common: CommonArgs,
 }
 
+/// Arguments of `overlay-daemon value backup`.
+#[derive(Debug, Args)]
+pub struct BackupArgs {
+    /// The prefix, such as 'flags/*'
+    #[arg(value_name = "PREFIX", value_parser = prefix)]
+    pub(super) prefix: TopicFilter,
+    /// Write to this file instead of standard output
+    #[arg(long, short = 'o', value_name = "FILE")]
+    pub(super) output: Option<PathBuf>,
+    /// Show only warnings and errors
+    #[arg(long, short = 'q')]
+    pub(super) quiet: bool,
+    #[command(flatten)]
+    pub(super) common: CommonArgs,
+}
+
+/// Arguments of `overlay-daemon value restore`.
+#[derive(Debug, Args)]
+pub struct RestoreArgs {
+    /// The prefix that was saved, such as 'flags/*'
+    #[arg(value_name = "PREFIX", value_parser = prefix)]
+    pub(super) prefix: TopicFilter,
+    /// The backup. '-' stands for standard input
+    #[arg(value_name = "FILE")]
+    pub(super) input: PathBuf,
+    /// Allow the prefix '*', which covers every key of the mesh
+    #[arg(long)]
+    pub(super) all: bool,
+    /// Show no progress
+    #[arg(long, short = 'q')]
+    pub(super) quiet: bool,
+    #[command(flatten)]
+    pub(super) common: CommonArgs,
+}
+
 /// What `fill` and `replace` take.
 #[derive(Debug, Args)]
 pub(super) struct ManyValuesArgs {
     /// Read a value from each line, as 'value list -o json' prints them: with key, content_type, and one of data,
-    /// data_base64 and object
+    /// data_base64 and object. A value with expires keeps that end
     #[arg(long, short = 'l')]
     pub(super) lines: bool,
     /// The values' lifetime [default: the mesh's values.maxLifetime, which is 30d with amnesia]

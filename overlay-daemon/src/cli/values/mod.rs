@@ -3,7 +3,9 @@
 mod args;
 mod read;
 mod write;
+mod export;
 mod bulk;
+mod backup;
 mod files;
 
 use std::io;
@@ -12,12 +14,20 @@ use std::path::Path;
 use clap::Subcommand;
 use overlay_client::{TopicFilter, printable};
 use overlay_sidecar::format::value_json::folder_hint;
+use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::connect::connect;
 use super::error::CliError;
 use crate::stderr;
-use args::{DeleteArgs, FillArgs, GetArgs, KeyCommand, ListArgs, ReplaceArgs, SetArgs, WatchArgs};
+use args::{
+    BackupArgs, DeleteArgs, FillArgs, GetArgs, KeyCommand, ListArgs, ReplaceArgs, RestoreArgs, SetArgs, WatchArgs,
+};
 use files::FileCommand;
+
+/// Bytes that are read at a time. Each read costs a turn of another thread.
+const READ_BYTES: usize = 1 << 20;
+/// The most bytes that `fill` and `replace` read.
+const MAX_INPUT_BYTES: u64 = 256 << 20;
 
 /// The commands of `overlay-daemon value`.
 #[derive(Debug, Subcommand)]
@@ -44,6 +54,8 @@ async fn run_for_keys(command: KeyCommand) -> Result<(), CliError> {
     | KeyCommand::List(ListArgs { common, .. })
     | KeyCommand::Watch(WatchArgs { common, .. })
     | KeyCommand::Delete(DeleteArgs { common, .. })
+    | KeyCommand::Backup(BackupArgs { common, .. })
+    | KeyCommand::Restore(RestoreArgs { common, .. })
     | KeyCommand::Fill(FillArgs { common, .. })
     | KeyCommand::Replace(ReplaceArgs { common, .. })) = &command;
     let (client, token_file) = connect(&common.target).await?;
@@ -57,6 +69,8 @@ async fn run_for_keys(command: KeyCommand) -> Result<(), CliError> {
         KeyCommand::Delete(args) => write::delete(&values, args).await,
         KeyCommand::Fill(args) => bulk::fill(&values, args).await,
         KeyCommand::Replace(args) => bulk::replace(&values, args).await,
+        KeyCommand::Backup(args) => backup::backup(&values, args).await,
+        KeyCommand::Restore(args) => backup::restore(&values, args).await,
     };
     done.map_err(|error| error.with_token_file(&token_file))
 }
@@ -64,6 +78,15 @@ async fn run_for_keys(command: KeyCommand) -> Result<(), CliError> {
 fn cannot_read(path: &Path) -> impl Fn(io::Error) -> CliError {
     let name = if path.as_os_str() == "-" { "standard input".to_owned() } else { printable(&path.to_string_lossy()) };
     move |source| CliError::Input { name: name.clone(), source }
+}
+
+async fn read_all(source: impl AsyncRead + Unpin) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    source.take(MAX_INPUT_BYTES + 1).read_to_end(&mut bytes).await?;
+    if bytes.len() as u64 > MAX_INPUT_BYTES {
+        return Err(io::Error::other(format!("one command sets at most {} MiB of values", MAX_INPUT_BYTES >> 20)));
+    }
+    Ok(bytes)
 }
 
 /// Tells a user who names a key such as `flags/` how to name the keys below it.

@@ -19,7 +19,7 @@ use crate::cli::progress::ProgressBars;
 use crate::cli::stdout;
 use crate::stderr;
 
-fn warn(state: &ValueState) {
+pub(super) fn warn(state: &ValueState) {
     if let Some(doubt) = state.state().doubt {
         stderr::print_line(format_args!("warning: the daemon is {}", describe(doubt)));
     }
@@ -37,7 +37,7 @@ pub(super) async fn get(values: &Values, args: GetArgs) -> Result<(), CliError> 
     };
     let fills_terminal = output.is_none() && io::stdout().is_terminal();
     let progress = ProgressBars::new(args.quiet || fills_terminal || value.object().is_none());
-    let bar = progress.bar(key.to_string(), Some(value.size()));
+    let bar = progress.bar(key.as_str(), Some(value.size()));
     let mut content = values.content(&value).await?;
     let mut destination = Destination::open(output)?;
     while let Some(bytes) = content.try_next().await? {
@@ -51,6 +51,11 @@ pub(super) async fn list(values: &Values, args: ListArgs) -> Result<(), CliError
     args.keys.iter().for_each(|keys| note_folder(keys.as_str()));
     let (values, state) = values.list(args.keys).await?;
     warn(&state);
+    // Such output may be meant as a backup.
+    let is_saved = args.output == StatusFormat::Json && !io::stdout().is_terminal();
+    if is_saved && values.iter().any(|value| value.object().is_some()) {
+        stderr::print_line("note: a list lacks the content of values above 64 KiB. 'value backup' saves that too");
+    }
     stdout::print(&match args.output {
         StatusFormat::Json => json_lines(&values),
         StatusFormat::Table => table(&values).into_bytes(),

@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio_util::io::InspectReader;
 
 use super::args::{DeleteArgs, SetArgs};
-use super::{cannot_read, confirm_all, note_folder};
+use super::{READ_BYTES, cannot_read, confirm_all, note_folder};
 use crate::cli::error::CliError;
 use crate::cli::json;
 use crate::cli::progress::ProgressBars;
@@ -18,8 +18,6 @@ use crate::cli::stable_file::StableFile;
 use crate::cli::{stdout, text_reader};
 use crate::stderr;
 
-/// Bytes that are read at a time. Each read costs a turn of another thread.
-const READ_BYTES: usize = 1 << 20;
 /// `--json` holds the content in memory, to check all of it before anything is stored.
 const MAX_JSON_BYTES: usize = 256 << 20;
 const UNTYPED_JSON: &str = "the value looks like JSON, but has no content type, so the libraries read it as bytes: \
@@ -84,7 +82,7 @@ async fn upload(
     options: SetOptions,
 ) -> Result<Value, CliError> {
     let is_large = size.is_some_and(|size| size > MAX_CONTENT_BYTES as u64);
-    let bar = ProgressBars::new(args.quiet || !is_large).bar(args.key.to_string(), size);
+    let bar = ProgressBars::new(args.quiet || !is_large).bar(args.key.as_str(), size);
     let content = InspectReader::new(content, |read| bar.inc(read.len() as u64));
     Ok(values.set_from(&args.key, content, options.with_size(size)).await?)
 }

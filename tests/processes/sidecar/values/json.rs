@@ -24,8 +24,11 @@ fn a_flag_without_a_type_is_json() -> Result<()> {
         ensure!(header(&got, "content-type") == stored, "{named:?} {content}: {got:?}");
         ensure!(got.body_mut().read_to_string()? == content);
     }
-    let line = br#"{"key": "flags/b", "data": "false"}"#;
-    app.send("POST", "/values", line, &[("content-type", "application/x-ndjson")])?;
+    let lines = [json!({"key": "flags/b", "data": "false"}), json!({"key": "flags/c", "data": "False"})];
+    let lines = format!("{}\n{}", lines[0], lines[1]);
+    let mut filled = app.send("POST", "/values", lines.as_bytes(), &[("content-type", "application/x-ndjson")])?;
+    let answer = filled.body_mut().read_to_string()?;
+    ensure!(answer.contains(r#"["\"flags/c\": it looks like a flag"#), "{answer}");
     app.expect("GET", "/values?key=flags/b", "", (200, r#""data":false"#))
 }
 

@@ -1,6 +1,7 @@
 //! Replacing and deleting all keys of a prefix.
 
 use std::fs;
+use std::os::unix::process::ExitStatusExt;
 
 use overlay_tests::process::Process;
 use overlay_tests::sanitizer;
@@ -12,7 +13,7 @@ const LINES: (&str, &str) = ("content-type", "application/x-ndjson");
 
 impl Application {
     /// Takes a version, and returns the path of the replace.
-    fn begin(&self, prefix: &str) -> Result<String> {
+    pub(super) fn begin(&self, prefix: &str) -> Result<String> {
         let mut response = self.send("POST", &format!("/versions?prefix={prefix}"), b"", &[])?;
         let answer: Value = response.body_mut().read_json()?;
         let version = answer["version"].as_str().with_context(|| answer.to_string())?;
@@ -20,7 +21,7 @@ impl Application {
         Ok(format!("/values?prefix={prefix}&version={version}"))
     }
 
-    fn list(&self, prefix: &str) -> Result<Vec<Value>> {
+    pub(super) fn list(&self, prefix: &str) -> Result<Vec<Value>> {
         let list: Value = self.send("GET", &format!("/values?key={prefix}"), b"", &[])?.body_mut().read_json()?;
         list["values"].as_array().cloned().with_context(|| list.to_string())
     }
@@ -42,7 +43,7 @@ impl Application {
     }
 
     /// Runs `value replace` with a shell script as its command. Returns the exit code and the messages.
-    fn replace(&self, arguments: &str, script: &str) -> Result<(Option<i32>, String)> {
+    pub(super) fn replace(&self, arguments: &str, script: &str) -> Result<(Option<i32>, String)> {
         let mut command = self.prepare(&format!("value replace {arguments} -- /bin/sh -c"))?;
         let output = command.arg(script).env("OVERLAY_DAEMON", programs::built("overlay-daemon")?).output()?;
         Ok((output.status.code(), String::from_utf8(output.stderr)?))
@@ -180,6 +181,45 @@ fn the_command_replaces_a_prefix_only_with_a_whole_export() -> Result<()> {
         ensure!(status == Some(code) && text.contains(message), "{script}: {status:?}: {text}");
     }
     ensure!(app.contents("revoked/*")? == expected);
+    Ok(())
+}
+
+#[test]
+fn the_command_of_a_replace_ends_with_its_parent() -> Result<()> {
+    let app = Application::start("")?;
+    let folder = app.mesh.folder();
+    let is_running = |process: &str| {
+        let status = fs::read_to_string(format!("/proc/{}/status", process.trim()));
+        status.is_ok_and(|status| !status.contains("(zombie)"))
+    };
+    // The last command ignores the signal, and its parent ignores a HUP before that.
+    for (number, (signal, ignored, traps)) in [
+        (Signal::TERM, None, ""),
+        (Signal::INT, None, ""),
+        (Signal::HUP, None, ""),
+        (Signal::TERM, Some(Signal::HUP), "trap '' TERM;"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let export = format!("{traps} sh -c 'echo $$ > child{number}; exec sleep 120' | cat");
+        let program = programs::built("overlay-daemon")?;
+        // Without a terminal, as under a supervisor.
+        let mut source = Process::start("source", "setsid".as_ref(), &folder.join("source"), |command| {
+            command.args(["env", "--default-signal"]).args(ignored.map(|_| "nohup")).arg(program);
+            command.args(["value", "replace", "flags/*", "--socket"]).arg(&app.daemons[0].socket);
+            command.args(["--", "sh", "-c", &export]).current_dir(folder);
+        })?;
+        let child = || fs::read_to_string(folder.join(format!("child{number}"))).unwrap_or_default();
+        wait::until_true("the export to begin", || source.check().map(|()| child().ends_with('\n')))?;
+        ensure!(is_running(&child()));
+        for signal in ignored.into_iter().chain([signal]) {
+            source.signal(signal);
+        }
+        let status = source.wait()?;
+        ensure!(status.signal() == Some(signal.as_raw()), "{signal:?}: {status}: {}", source.log());
+        wait::until_true("the export to end", || Ok(!is_running(&child())))?;
+    }
     Ok(())
 }
 

@@ -5,7 +5,8 @@
 //!
 //! | Part | Encoding |
 //! | --- | --- |
-//! | kind | one byte: its index in `Kind::ALL`, plus `HAS_TYPE` |
+//! | kind | one byte: its index in `Kind::ALL`, plus `HAS_TYPE` and `HAS_TTL` |
+//! | lifetime, only with `HAS_TTL` | eight bytes of milliseconds |
 //! | content type, only with `HAS_TYPE` | one byte for the length, then the text |
 //! | key | the same |
 //! | content | `LENGTH_BYTES` for the length, then the bytes |
@@ -18,15 +19,18 @@ use crate::values::model::wire::{Batch, decode_text, encode_text};
 /// The first byte of a packed draft holds its kind and this bit, which says that a content type follows. Otherwise the
 /// previous draft's type applies.
 const HAS_TYPE: u8 = 0x80;
+/// This bit of the first byte says that the draft has a lifetime of its own.
+const HAS_TTL: u8 = 0x40;
 /// How many bytes encode the length of a draft's content. The maximum of 64 KiB just exceeds two bytes.
 const LENGTH_BYTES: usize = 3;
 
-/// The packed drafts of one write. Lifetimes are not stored: `iter` and `batches` give all drafts the same one.
+/// The packed drafts of one write. Those without a lifetime of their own get the one of `iter` or `batches`.
 #[derive(Clone, Default)]
 pub struct Drafts {
     bytes: Vec<u8>,
     /// The content type of the last draft, which the next draft need not repeat.
     last_type: String,
+    next_ttl_ms: Option<u64>,
     len: usize,
 }
 
@@ -37,12 +41,21 @@ impl Drafts {
         Self { bytes: Vec::with_capacity(bytes), ..Self::default() }
     }
 
+    /// Gives the entries that are added from now on a lifetime of their own, or none.
+    pub fn set_next_ttl_ms(&mut self, ttl_ms: Option<u64>) {
+        self.next_ttl_ms = ttl_ms;
+    }
+
     /// Adds an entry at the end.
     pub fn push(&mut self, draft: &Entry) {
-        if draft.content_type() == self.last_type {
-            self.bytes.put_u8(draft.kind() as u8);
-        } else {
-            self.bytes.put_u8(draft.kind() as u8 | HAS_TYPE);
+        let has_type = draft.content_type() != self.last_type;
+        let type_bit = if has_type { HAS_TYPE } else { 0 };
+        let ttl_bit = if self.next_ttl_ms.is_some() { HAS_TTL } else { 0 };
+        self.bytes.put_u8(draft.kind() as u8 | type_bit | ttl_bit);
+        if let Some(ttl_ms) = self.next_ttl_ms {
+            self.bytes.put_u64(ttl_ms);
+        }
+        if has_type {
             encode_text(draft.content_type(), &mut self.bytes);
             draft.content_type().clone_into(&mut self.last_type);
         }
@@ -70,21 +83,22 @@ impl Drafts {
         self.len == 0
     }
 
-    /// Unpacks the entries, each with this lifetime. With None, the daemon gives them the longest lifetime that it
-    /// allows.
+    /// Unpacks the entries, each with its own lifetime or else this one. With None, the daemon gives them the longest
+    /// lifetime that it allows.
     pub fn iter(&self, ttl_ms: Option<u64>) -> impl Iterator<Item = Entry> {
         let mut rest = &self.bytes[..];
         let mut content_type = "";
         std::iter::from_fn(move || {
             // The iteration ends here. The later `?` don't fail, since `push` has packed only valid entries.
             let first_byte = rest.try_get_u8().ok()?;
+            let ttl_ms = if first_byte & HAS_TTL == 0 { ttl_ms } else { Some(rest.try_get_u64().ok()?) };
             if first_byte & HAS_TYPE != 0 {
                 content_type = decode_text(&mut rest)?;
             }
             let key = decode_text(&mut rest)?;
             let length = rest.try_get_uint(LENGTH_BYTES).ok()?;
             let length = usize::try_from(length).ok()?;
-            let kind = *Kind::ALL.get(usize::from(first_byte & !HAS_TYPE))?;
+            let kind = *Kind::ALL.get(usize::from(first_byte & !(HAS_TYPE | HAS_TTL)))?;
             let content = rest.split_off(..length)?;
             Entry::new(kind, key, content_type, content, ttl_ms)
         })

@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use encoding_rs::UTF_8;
+use overlay_client::Version;
+use overlay_protocol::config;
 use overlay_service::excerpt::excerpt;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
@@ -13,9 +15,12 @@ use serde_json::value::RawValue;
 
 use super::member::{Content, JSON, Member};
 use crate::format::content_type::Form;
+use crate::format::time::parse_rfc3339;
 use crate::format::value_json;
 
 const EXPECTED: &str = r#"expected an object such as {"key": "flags/a", "data": true} on each line"#;
+/// How long after its version a lifetime may begin. A replace takes the version before it reads its source.
+const MAX_WRITE_MS: u64 = 3_600_000;
 
 /// Unknown members are refused, since a misspelt `content_type` would change the value.
 #[derive(Deserialize)]
@@ -27,13 +32,11 @@ struct Line<'a> {
     data: Option<&'a RawValue>,
     data_base64: Option<String>,
     object: Option<String>,
-    /// A list has these three. They describe the write that it has seen, and not the new one.
-    #[serde(rename = "version")]
-    _version: Option<IgnoredAny>,
-    #[serde(rename = "expires")]
-    _expires: Option<IgnoredAny>,
-    #[serde(rename = "size")]
-    _size: Option<IgnoredAny>,
+    expires: Option<String>,
+    /// A list has these two. They describe the write that it has seen, and not the new one.
+    #[serde(borrow)]
+    version: Option<&'a RawValue>,
+    size: Option<IgnoredAny>,
 }
 
 /// `"data": null` is a value too.
@@ -75,7 +78,8 @@ impl<'a> Line<'a> {
         let form = if content_type.is_empty() { Some(Form::Text(UTF_8)) } else { Form::of(&content_type) };
         let content = match (self.object, self.data_base64, self.data) {
             (Some(name), None, None) => {
-                Content::Object(name.parse().map_err(|error| wrong(&format!("has an object whose name {error}")))?)
+                let name = name.parse().map_err(|error| wrong(&format!("has an object whose name {error}")))?;
+                if self.size.is_some() { Content::ListedObject(name) } else { Content::Object(name) }
             }
             (None, Some(base64), _) => {
                 let bytes = STANDARD.decode(base64).map_err(|_| wrong("has data_base64 that is not base64"))?;
@@ -84,8 +88,22 @@ impl<'a> Line<'a> {
             (None, None, Some(data)) => Content::Bytes(content_of(data, form).map_err(wrong)?),
             _ => return Err(wrong("must have one of data, data_base64 and object")),
         };
-        Ok(Member { key, content_type, content })
+        let expires_ms = match &self.expires {
+            Some(expires) => chosen_end(expires, self.version).map_err(wrong)?,
+            None => None,
+        };
+        Ok(Member { key, content_type, content, expires_ms })
     }
+}
+
+/// The end of a value, unless nobody has chosen it. A list doesn't say which it is, but its version is the time of the
+/// write, so the default lifetime shows.
+fn chosen_end(expires: &str, version: Option<&RawValue>) -> Result<Option<u64>, &'static str> {
+    let expires_ms = parse_rfc3339(expires).ok_or("must have a time such as 2030-01-31T12:00:00Z as its expires")?;
+    let version = version.and_then(|version| version.get().trim_matches('"').parse::<Version>().ok());
+    let default_end_ms = version.map(|version| version.unix_ms().saturating_add(config::Values::AMNESIA_MS));
+    let is_default = default_end_ms.is_some_and(|end_ms| end_ms.abs_diff(expires_ms) <= MAX_WRITE_MS);
+    Ok((!is_default).then_some(expires_ms))
 }
 
 /// The content that a list would show as this `data`.

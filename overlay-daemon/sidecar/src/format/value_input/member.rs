@@ -14,6 +14,8 @@ pub(super) struct Member<'a> {
     /// It is empty if the value has none.
     pub(super) content_type: Cow<'a, str>,
     pub(super) content: Content<'a>,
+    /// The end that its writer has chosen, in milliseconds since 1970.
+    pub(super) expires_ms: Option<u64>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -21,4 +23,6 @@ pub(super) enum Content<'a> {
     Bytes(Cow<'a, [u8]>),
     /// An object that the mesh has.
     Object(ObjectName),
+    /// An object that the mesh had when a list was saved.
+    ListedObject(ObjectName),
 }

@@ -3,18 +3,24 @@
 mod member;
 mod object;
 mod lines;
+mod remarks;
 
 use std::hash::{BuildHasher, RandomState};
 
-use overlay_client::{Topic, TopicFilter, ValueError, ValueSet, Values};
+use overlay_client::content::{JsonCheck, flag_warning, is_json};
+use overlay_client::{Rejection, Topic, TopicFilter, ValueError, ValueSet, Values, Version};
 use overlay_protocol::grant::{TARGET_PREFIX, is_target};
+use overlay_transport::clock::Clock;
 use overlay_transport::text;
 use tokio::task::yield_now;
 
 use member::{Content, JSON, Member};
+use remarks::Remarks;
 
 /// After so many members, other tasks get their turn.
 const MEMBERS_PER_TURN: usize = 1_024;
+const EXPIRED: &str = "left out, because the time in expires has passed";
+const INVALID_JSON: &str = "not valid JSON, although the content type says so";
 
 /// How the input holds its values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +36,8 @@ pub enum Layout {
 pub struct Input {
     text: String,
     layout: Layout,
+    /// The time from which the remaining lifetimes are counted.
+    now_ms: u64,
 }
 
 /// The values of an [`Input`], ready to be written.
@@ -49,11 +57,18 @@ impl Input {
     /// They are no text, or are empty. A failed export prints nothing, and that must not mean that there are no keys.
     pub fn decode(bytes: Vec<u8>, layout: Layout) -> Result<Self, ValueError> {
         let text = text::decode(bytes).map_err(|error| ValueError::Invalid(error.to_string()))?;
+        let now_ms = Clock::start().unix_ms();
         match text.trim_ascii() {
             "" => Err(ValueError::Invalid("the input is empty: to say that there are no keys, give {}".to_owned())),
-            "{}" => Ok(Self { text, layout: Layout::Object }),
-            _ => Ok(Self { text, layout }),
+            "{}" => Ok(Self { text, layout: Layout::Object, now_ms }),
+            _ => Ok(Self { text, layout, now_ms }),
         }
+    }
+
+    /// Counts lifetimes from the version of a replace. That is the mesh's time, and is the same when a request is repeated.
+    #[must_use]
+    pub fn as_of(self, version: Version) -> Self {
+        Self { now_ms: version.unix_ms(), ..self }
     }
 
     /// The most memory that [`Self::load`] takes beside this text.
@@ -82,24 +97,61 @@ impl Input {
     /// # Errors
     /// A value is not valid or not within `prefix`, or an upload fails.
     pub async fn load(self, values: &Values, prefix: Option<&TopicFilter>) -> Result<Loaded, ValueError> {
+        let refuse_lost = |key: &str| {
+            let advice = "remove its line, or restore the other values with 'overlay-daemon value replace'";
+            let message = format!("the mesh no longer has the content of {key:?}: {advice}");
+            Err(ValueError::Rejected(Rejection { code: 404, name: "not_found".into(), message, retry_after: None }))
+        };
+        self.load_with(values, prefix, refuse_lost).await
+    }
+
+    /// Like [`Self::load`], but leaves out the large values of a saved list whose content the mesh no longer has. It passes
+    /// their keys to `handle_lost`.
+    ///
+    /// # Errors
+    /// As [`Self::load`], or `handle_lost` fails.
+    pub async fn load_with(
+        self,
+        values: &Values,
+        prefix: Option<&TopicFilter>,
+        mut handle_lost: impl FnMut(&str) -> Result<(), ValueError>,
+    ) -> Result<Loaded, ValueError> {
         // A buffer that grows is copied, and the allocator keeps the old one for a while. Unused capacity takes no memory.
         let mut set = ValueSet::with_capacity(max_set_bytes(self.text.as_bytes()));
         // A hash takes less memory than its key.
         let hasher = RandomState::new();
         let mut hashes = Vec::with_capacity(max_members(self.text.as_bytes()));
         let mut skipped_targets = 0_usize;
+        let mut remarks = Remarks::default();
         for member in self.members() {
-            let Member { key, content_type, content } = member.map_err(ValueError::Invalid)?;
+            let Member { key, content_type, content, expires_ms } = member.map_err(ValueError::Invalid)?;
             check_within(&key, prefix)?;
             if is_target(key.as_str()) && self.skips_targets(prefix) {
                 skipped_targets += 1;
                 continue;
             }
-            hashes.push(hasher.hash_one(&key));
-            match content {
-                Content::Bytes(bytes) => values.add(&mut set, &key, &content_type, &bytes).await?,
-                Content::Object(name) => values.add_object(&mut set, &key, &content_type, name).await?,
+            let ttl_ms = expires_ms.map(|expires_ms| expires_ms.saturating_sub(self.now_ms));
+            if ttl_ms == Some(0) {
+                remarks.add(&key, EXPIRED);
+                continue;
             }
+            set.set_next_ttl_ms(ttl_ms);
+            match content {
+                Content::Bytes(bytes) => {
+                    if let Some(warning) = self.content_warning(&content_type, &bytes) {
+                        remarks.add(&key, warning);
+                    }
+                    values.add(&mut set, &key, &content_type, &bytes).await?;
+                }
+                Content::ListedObject(name) if values.lease(name).await?.is_none() => {
+                    handle_lost(key.as_str())?;
+                    continue;
+                }
+                Content::Object(name) | Content::ListedObject(name) => {
+                    values.add_object(&mut set, &key, &content_type, name).await?;
+                }
+            }
+            hashes.push(hasher.hash_one(&key));
             if hashes.len() % MEMBERS_PER_TURN == 0 {
                 yield_now().await;
             }
@@ -111,7 +163,7 @@ impl Input {
         let keys = hashes.len();
         drop(hashes);
         let example = repeated.and_then(|hash| self.members().flatten().find(|it| hasher.hash_one(&it.key) == hash));
-        let mut warnings = Vec::new();
+        let mut warnings = Vec::from_iter(remarks.into_warnings());
         if let Some(Member { key, .. }) = example {
             let key = key.as_str();
             let dropped = members - keys;
@@ -126,6 +178,15 @@ impl Input {
         }
         let warning = (!warnings.is_empty()).then(|| warnings.join(". "));
         Ok(Loaded { set, keys, warning })
+    }
+
+    /// Invalid JSON is not refused, since a saved list may have a `.json` file with comments.
+    fn content_warning(&self, content_type: &str, content: &[u8]) -> Option<&'static str> {
+        if self.layout == Layout::Object {
+            return None;
+        }
+        let is_invalid = is_json(content_type) && JsonCheck::whole(content).is_err();
+        if is_invalid { Some(INVALID_JSON) } else { flag_warning(content_type, content) }
     }
 
     /// A saved list of `*` has targets. Restoring them would fail for lack of permission, or give pods outdated files.

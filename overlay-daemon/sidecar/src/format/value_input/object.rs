@@ -50,7 +50,12 @@ impl<'a> Members<'a> {
     fn read_member(&mut self, name: &str) -> Result<Member<'a>, String> {
         let key = value_json::key(name)?;
         let json: &RawValue = self.read().ok_or(EXPECTED)??;
-        Ok(Member { key, content_type: JSON.into(), content: Content::Bytes(json.get().as_bytes().into()) })
+        Ok(Member {
+            key,
+            content_type: JSON.into(),
+            content: Content::Bytes(json.get().as_bytes().into()),
+            expires_ms: None,
+        })
     }
 }
 

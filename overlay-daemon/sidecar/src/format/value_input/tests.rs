@@ -8,10 +8,10 @@ fn read(bytes: &[u8], layout: Layout) -> Result<Vec<(String, String, Vec<u8>)>, 
     let input = Input::decode(bytes.to_vec(), layout).map_err(|error| error.to_string())?;
     let mut members = Vec::new();
     for member in input.members() {
-        let Member { key, content_type, content } = member?;
+        let Member { key, content_type, content, .. } = member?;
         let content = match content {
             Content::Bytes(bytes) => bytes.into_owned(),
-            Content::Object(name) => name.to_string().into_bytes(),
+            Content::Object(name) | Content::ListedObject(name) => name.to_string().into_bytes(),
         };
         members.push((key.to_string(), content_type.into_owned(), content));
     }
@@ -92,6 +92,7 @@ fn a_refusal_is_short_and_names_its_cause() {
         (r#"{"key": "a"}"#.to_owned(), "one of data"),
         (r#"{"key": "a", "data": 1, "object": "b"}"#.to_owned(), "one of data"),
         (r#"{"key": "a", "object": "b"}"#.to_owned(), "b3:"),
+        (r#"{"key": "a", "data": 1, "expires": "1h"}"#.to_owned(), "a time such as"),
         (r#"{"key": "a", "data_base64": "!"}"#.to_owned(), "not base64"),
         (r#"{"key": "a", "data": 1, "content_type": "text/plain"}"#.to_owned(), "a string"),
         (r#"{"key": "a", "data": "a", "content_type": "text"}"#.to_owned(), "media type"),

@@ -86,7 +86,7 @@ enum Upload {
 impl Upload {
     fn new() -> Self {
         if io::stderr().is_terminal() {
-            Self::Bar(ProgressBars::new(false).bar("uploading".to_owned(), Some(0)))
+            Self::Bar(ProgressBars::new(false).bar("uploading", Some(0)))
         } else {
             Self::Lines { last: Instant::now() }
         }

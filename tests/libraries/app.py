@@ -3,7 +3,8 @@
 A command is a line of JSON with `id`, `op` and arguments, and runs beside all others. Its answer has that `id`, and
 `result` or `error`. Times are in seconds. {"$bytes": HEX} stands for bytes, {"$invalid": KIND} for data that no library
 may send, and {"$enum": TEXT} for a member of a Python enum. The application also reports each `change` of its watch,
-and each `load` of its cache, which this side answers with the command `loaded`.
+and each `load` of its caches, which this side answers with the command `loaded`. The commands for the cache apply to a
+second one if `what` is "inner".
 """
 
 import itertools
@@ -59,12 +60,18 @@ class Load:
 
     app: "App"
     number: int
-    value: str | None
+    # That of `load_many` is a dict.
+    value: str | dict | None
     # The id of the command in whose thread or context the loader runs.
     caller: int
 
     def end(self, how="return"):
-        """The loader may `return` its value, `fail`, `panic`, or `reenter` the cache and return what that gives it."""
+        """The loader may `return` its value, `fail` or `panic`.
+
+        It may also `reenter` the cache, or `nest` a read of the inner cache, and return what that gives it.
+        """
+        if isinstance(self.value, dict):
+            return self.app.start("loaded", load=self.number, values=self.value, how=how)
         return self.app.start("loaded", load=self.number, value=self.value, how="fail" if self.value is None else how)
 
 
@@ -74,7 +81,9 @@ class App:
         self.process = Process(COMMANDS[language], log, environment, stdin=PIPE, stdout=PIPE)
         # What the cache's loader reads.
         self.database = {}
+        # The key of each load, and the keys of each call of `load_many`.
         self.loads = []
+        self.batches = []
         self.changes = []
         self.output = []
         self._held = {}
@@ -113,14 +122,14 @@ class App:
     def until_current(self, what, is_current=True):
         until(lambda: self.call("is_current", what=what) == is_current)
 
-    def lookup(self, key):
+    def lookup(self, key, what="cache"):
         """Asks the cache, and returns the value and where it came from."""
         before = self.loads.count(key)
-        value = self.call("cached", key=key)
+        value = self.call("cached", key=key, what=what)
         return value, "cache" if self.loads.count(key) == before else "database"
 
-    def until_cached(self, key, value):
-        until(lambda: self.lookup(key) == (value, "cache"))
+    def until_cached(self, key, value, what="cache"):
+        until(lambda: self.lookup(key, what) == (value, "cache"))
 
     def fill(self, topic, **options):
         """Opens a cache with the keys a and b. Afterwards the database has new values for both."""
@@ -149,6 +158,10 @@ class App:
         self.stop_holding(key)
         return call, loads[0]
 
+    def counts(self, *names):
+        stats = self.call("stats")
+        return [stats[name] for name in names]
+
     def _abort(self):
         """Returns the application's state, its last output and its log, to which Python and Go add their stacks."""
         state = Path(f"/proc/{self.process.pid}/stat").read_text().split()[2]
@@ -163,6 +176,8 @@ class App:
             members = json.loads(line)
             if "change" in members:
                 self.changes.append((members["change"], members["exists"]))
+            elif "keys" in members:
+                self._handle_batch(members["load"], members["keys"], members["caller"])
             elif "load" in members:
                 self._handle_load(members["load"], members["key"], members["caller"])
             elif "error" in members:
@@ -179,3 +194,14 @@ class App:
             load.end()
         else:
             held.append(load)
+
+    def _handle_batch(self, number, keys, caller):
+        """A batch waits in the list of its first key that is held."""
+        self.loads.extend(keys)
+        self.batches.append(sorted(keys))
+        load = Load(self, number, {key: self.database[key] for key in keys if key in self.database}, caller)
+        lists = [held for key in keys if (held := self._held.get(key)) is not None]
+        if lists:
+            lists[0].append(load)
+        else:
+            load.end()

@@ -8,6 +8,8 @@ from app import HERE, INSTALLED, PYTHON
 from mesh import DEADLINE, PACK, until
 from relay import BUSY
 
+READS = ["hits", "misses", "bypassed"]
+
 
 def test_a_message_drops_its_keys(app, sidecar, name):
     app.fill(name)
@@ -207,11 +209,11 @@ def test_it_counts_each_get_once(app, sidecar, name):
     app.database.update(a="a", b="b")
     app.call("open_cache", topic=name, max_entries=1)
     app.call("wait_until_current", what="cache")
-    assert app.call("stats") == {"hits": 0, "misses": 0, "bypassed": 0}
+    assert set(app.call("stats").values()) == {0}
     for key in "aaabba":
         app.call("cached", key=key)
     app.failure("cached", key="absent")
-    assert app.call("stats") == {"hits": 3, "misses": 4, "bypassed": 0}
+    assert app.counts(*READS) == [3, 4, 0]
 
     # Each of these waits for the first load, and then for its own.
     call, load = app.begin_load("absent")
@@ -220,11 +222,46 @@ def test_it_counts_each_get_once(app, sidecar, name):
     load.end()
     assert all(each.exception(DEADLINE) for each in [call, *waiters])
     app.call("clear")
-    assert app.call("stats") == {"hits": 303, "misses": 10, "bypassed": 0}
+    assert app.counts(*READS) == [303, 10, 0]
 
     sidecar.process.end()
     app.until_current("cache", False)
     app.call("cached", key="a")
     app.call("close", what="cache")
     app.call("cached", key="a")
-    assert app.call("stats") == {"hits": 303, "misses": 10, "bypassed": 2}
+    assert app.counts(*READS) == [303, 10, 2]
+
+
+def test_it_counts_entries_evictions_loads_and_flushes(app, sidecar, name):
+    names = ["entries", "evictions", "loads", "flushes"]
+    app.database.update(dict.fromkeys("abcde", "row"))
+    app.call("open_cache", topic=name, max_entries=3, has_load_many=True)
+    app.call("wait_until_current", what="cache")
+    for key in "aab":
+        app.call("cached", key=key)
+    app.failure("cached", key="absent")
+    assert app.counts(*names) == [2, 0, 3, 0]
+    app.call("cached_many", keys=list("bcde"))
+    assert app.counts(*names) == [3, 2, 4, 0]
+    sidecar.publish(name, ["e"])
+    until(lambda: app.counts(*names) == [2, 2, 4, 0])
+    sidecar.publish(name, {"clear": True})
+    until(lambda: app.counts(*names) == [0, 2, 4, 1])
+    app.call("clear")
+    assert app.counts(*names) == [0, 2, 4, 1]
+
+
+@pytest.mark.parametrize("call", [{"op": "invalidate", "keys": ["a"]}, {"op": "clear"}], ids=["invalidate", "clear"])
+@pytest.mark.parametrize("suffix", ["", "*", ".other"], ids=["same topic", "prefix", "other topic"])
+def test_a_call_reaches_the_clients_other_caches_at_once(relayed, relay, name, call, suffix):
+    relayed.fill(name)
+    relayed.call("open_cache", topic=name + suffix, what="inner")
+    relayed.database["a"] = "old"
+    relayed.until_cached("a", "old", "inner")
+    relayed.database["a"] = "new"
+    # No message can come before the test ends.
+    delay = relay.delay_next_request()
+    relayed.start(**call)
+    assert delay.has_arrived.wait(DEADLINE)
+    assert relayed.call("cached", key="a", what="inner") == ("old" if suffix == ".other" else "new")
+    delay.may_pass.set()

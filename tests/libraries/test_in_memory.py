@@ -103,6 +103,46 @@ def test_it_stays_current_and_uses_no_sidecar_that_the_environment_names(world, 
     assert app.process.sockets() == sockets
 
 
+def test_a_test_can_have_an_outage(world, language, name):
+    def reasons():
+        return [app.call("reason", what=what) for what in ["cache", "watch", "subscription"]]
+
+    def answers():
+        calls = [("get", {"key": name}), ("get", {"key": "absent"}), ("list", {"keys": [name]})]
+        return {app.call(op, **arguments)["current"] for op, arguments in calls}
+
+    app = world.app_in_memory(language)
+    app.fill(name)
+    app.call("open_watch", keys=[name])
+    app.call("subscribe", topics=["events"])
+    events = app.start("next", count=2)
+    app.call("set_current", is_current=False)
+    assert app.lookup("a") == ("new", "database")
+    until(lambda: reasons() == ["partition"] * 3)
+    assert "current(false)" in app.failure("wait_until_current", what="cache", timeout=0.1).detail.lower()
+    app.call("set", key=name, data=1)
+    app.call("publish", topic="events", data=1)
+    assert answers() == {False}
+
+    app.call("open_cache", topic=name, what="inner")
+    assert not app.call("is_current", what="inner")
+    app.call("open_watch", keys=[name])
+    assert app.call("watched")["values"][name]["data"] == 1
+    assert reasons() == ["partition"] * 3
+
+    app.call("set_current", is_current=True)
+    assert app.lookup("b") == ("old", "cache")
+    assert app.call("is_current", what="inner")
+    until(lambda: reasons() == [None] * 3)
+    assert answers() == {True}
+    app.call("publish", topic="events", data=2)
+    assert [event["current"] for event in events.result(DEADLINE)] == [False, True]
+
+
+def test_no_other_client_can_be_given_an_outage(app):
+    assert "only a client for tests" in str(app.failure("set_current", is_current=False))
+
+
 def test_two_clients_share_nothing(world, language, name):
     app = world.app_in_memory(language)
     app.call("set", key=name, data=1)

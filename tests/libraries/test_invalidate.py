@@ -195,6 +195,25 @@ def test_one_message_replaces_the_waiting_keys_beyond_their_bound(app, sidecar, 
     assert len(witness.invalidated()) < count / 2
 
 
+def test_it_counts_the_keys_that_are_not_accepted_yet(writer, relay):
+    relay.max_body = 8
+    relay.faults.extend([BUSY] * 1000)
+    writer.failure("invalidate", keys=["a", "b", "c"], timeout=0.5)
+    until(relay.published)
+    writer.failure("invalidate", keys=["d"], timeout=0.1)
+    assert writer.counts("unsent_keys") == [4]
+    relay.faults.clear()
+    until(lambda: writer.counts("unsent_keys") == [0])
+
+    relay.max_body = 100
+    relay.faults.append(REFUSED)
+    writer.failure("invalidate", keys=["a"])
+    assert writer.counts("unsent_keys") == [0]
+    relay.faults.extend([BUSY] * 1000)
+    writer.failure("clear", timeout=0.1)
+    assert writer.counts("unsent_keys") == [1]
+
+
 def test_closing_the_client_waits_for_a_pending_invalidation(writer, relay, witness):
     relay.faults.append(BUSY)
     writer.start("invalidate", keys=["a"])

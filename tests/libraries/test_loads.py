@@ -219,28 +219,6 @@ def test_an_invalidation_of_another_key_does_not_discard_a_load(cache, sidecar, 
     assert cache.lookup("hot") == ("first", "cache")
 
 
-@pytest.mark.parametrize("state", ["bypassed", "closed"])
-def test_a_cache_that_is_not_in_use_shares_nothing(cache, sidecar, state):
-    early_call, early_load = cache.begin_load("hot")
-    if state == "closed":
-        cache.call("close", what="cache")
-    else:
-        sidecar.process.end()
-    cache.until_current("cache", False)
-    cache.database["hot"] = "second"
-
-    # With one more load for each second, these would not begin before the test's deadline.
-    count = 2 * DEADLINE
-    loads = cache.hold("hot")
-    calls = cache.start("together", calls=gets(count))
-    until(lambda: len(loads) == count)
-    early_load.end()
-    assert early_call.result(DEADLINE) == "first"
-    for load in loads:
-        load.end()
-    assert calls.result(DEADLINE) == ["second"] * count
-
-
 def test_closing_the_cache_leaves_no_waiter_hanging(cache):
     cache.begin_load("hot")
     # On a slow machine, a waiter takes over before all have come. Its load must not fill the cache.

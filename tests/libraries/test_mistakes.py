@@ -39,6 +39,11 @@ ADVICE = {
         'client.cache("t", load)': "AsyncClient",
         'client.cache("t", lambda key: load(key)).get("a")': "AsyncClient",
         'client.cache("t", str, ttl="1h")': "number of seconds",
+        'client.cache("t", str).get_many("ab")': "call get",
+        'client.cache("t", str).get_many([7])': "are strings",
+        'client.cache("t", str, load_many=load)': "AsyncClient",
+        'client.cache("t", str, load_many=list).get_many(["7"])': "must return a dict",
+        'client.cache("t", str, load_many=lambda _: {7: 1}).get_many(["7"])': "convert those",
         'client.set("k", 1, ttl="1h")': "number of seconds",
         'client.subscribe("t", since="1h")': "number of seconds",
     },
@@ -51,6 +56,10 @@ ADVICE = {
         'client.cache("t")': "cache(topic, load)",
         'client.cache("t", String, 1000)': "{ maxEntries, ttl,",
         'client.cache("t", String, { ttl: "1h" })': "ttl must have the type number",
+        'client.cache("t", String).getMany("ab")': "call get",
+        'client.cache("t", String).getMany([7])': "are strings",
+        'client.cache("t", String, { loadMany: (keys) => keys }).getMany(["7"])': "must return a Map",
+        'client.cache("t", String, { loadMany: () => new Map([[7, 1]]) }).getMany(["7"])': "convert those",
         'client.subscribe("a", "b")': "several topics as an array",
         'client.subscribe(new Set(["a"]))': "several as an array",
         'client.list("a", "b")': "several keys as an array",
@@ -108,6 +117,12 @@ def test_a_go_cache_without_a_loader_only_invalidates(world):
     app.call("open_cache", topic="t", how="without a loader")
     app.call("invalidate", keys=["a"])
     assert "NewCache(client, topic, load)" in str(app.failure("cached", key="a"))
+
+
+def test_go_names_the_type_that_a_loader_for_many_keys_needs(world):
+    app = world.app_in_memory("go")
+    app.call("open_cache", topic="t", how="with a loader of numbers")
+    assert "must return a map[string]string" in str(app.failure("cached_many", keys=["a"]))
 
 
 def test_a_python_callback_cannot_block_its_publisher(world, sidecar, name):

@@ -73,6 +73,10 @@ def test_a_miss_that_an_isolation_interrupts_keeps_nothing(world, sidecar):
     run(world, sidecar, "stopped_miss.py")
 
 
+def test_a_loader_gets_no_old_entry_from_an_invalidation_that_is_half_handled(world, sidecar):
+    run(world, sidecar, "stopped_drop.py")
+
+
 def test_asyncio_may_cancel_a_call_at_any_step(world, sidecar, name):
     run(world, sidecar, "cancelling.py", name)
 

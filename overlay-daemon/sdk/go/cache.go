@@ -3,10 +3,8 @@ package overlay
 import (
 	"container/list"
 	"context"
-	"encoding/json"
 	"errors"
-	"net/http"
-	"net/url"
+	"fmt"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -20,6 +18,8 @@ type cacheOptions struct {
 	maxEntries    int
 	ttl           time.Duration
 	requiresRelay bool
+	// It is a loadMany[V]. An option has no type parameter.
+	loadMany any
 }
 
 // WithMaxEntries sets the number beyond which the least recently used entry is evicted. The default is 10,000.
@@ -31,17 +31,33 @@ func WithMaxEntries(count int) CacheOption {
 // comes. With 0, an entry has no end.
 func WithTTL(ttl time.Duration) CacheOption { return func(o *cacheOptions) { o.ttl = ttl } }
 
+// WithLoadMany sets a function that loads several keys at once for [Cache.GetMany]. It leaves out the keys that have no
+// value. Its values must have the same type as those of the cache's loader.
+func WithLoadMany[V any](load func(ctx context.Context, keys []string) (map[string]V, error)) CacheOption {
+	return func(o *cacheOptions) { o.loadMany = loadMany[V](load) }
+}
+
 // RequireRelay makes the cache current only while a relay vouches that it has passed on every change of the database.
 func RequireRelay() CacheOption { return func(o *cacheOptions) { o.requiresRelay = true } }
 
-// CacheStats says how the calls of [Cache.Get] were served. Each call counts once.
+// CacheStats says what a cache has done. Each key of a read counts once under one of the first three.
 type CacheStats struct {
-	// Hits counts the calls for which the cache had the key.
+	// Hits counts the reads for which the cache had the key.
 	Hits uint64
-	// Misses counts the calls for which it lacked the key, so that the caller loaded it or shared a load.
+	// Misses counts the reads for which it lacked the key, so that the caller loaded it or shared a load.
 	Misses uint64
-	// Bypassed counts the calls while the cache was not current, or was closed.
+	// Bypassed counts the reads while the cache was not current, and those from within another cache's loader.
 	Bypassed uint64
+	// Entries is how many it has now.
+	Entries uint64
+	// Evictions counts the entries that the bound of [WithMaxEntries] has pushed out.
+	Evictions uint64
+	// Loads counts the calls of either loader.
+	Loads uint64
+	// Flushes counts how often it was emptied while it had entries.
+	Flushes uint64
+	// UnsentKeys is how many invalidated keys the mesh has yet to accept. A Clear counts as one.
+	UnsentKeys uint64
 }
 
 // A Cache is a read-through cache whose keys are dropped by messages. It is safe for concurrent use.
@@ -54,14 +70,15 @@ type Cache[V any] struct {
 	needsHeartbeats bool
 	vouchedUntil    atomic.Int64
 	store           store[V]
-	// The lock of the store guards them.
-	stats CacheStats
+	load            func(context.Context, string) (V, error)
+	// It may be nil.
+	loadMany loadMany[V]
 }
 
 // NewCache returns a cache of what load returns for a key. Messages on the topic drop its keys.
 //
 // It logs a warning for an option with which the cache keeps nothing. If load is nil, the cache can invalidate keys, and
-// each Get returns an error.
+// each Get returns an error. A loader that reads another cache must pass on its context.
 func NewCache[V any](client *Client, topic string, load func(ctx context.Context, key string) (V, error), options ...CacheOption) *Cache[V] {
 	o := apply(cacheOptions{maxEntries: 10_000, ttl: time.Hour}, options)
 	// Released programs may pass such arguments, so they cause no panic.
@@ -84,11 +101,14 @@ func NewCache[V any](client *Client, topic string, load func(ctx context.Context
 		// A test has no relay, and invalidates for itself.
 		needsHeartbeats: o.requiresRelay && !client.isInMemory,
 		store: store[V]{
-			load:    load,
-			entries: entries[V]{capacity: o.maxEntries, ttl: o.ttl, byKey: map[string]*list.Element{}},
-			flights: map[string]*flight[V]{},
+			entries:  entries[V]{capacity: o.maxEntries, ttl: o.ttl, byKey: map[string]*list.Element{}},
+			flights:  map[string]*flight[V]{},
+			bypasses: map[string]*flight[V]{},
 		},
+		load:     load,
+		loadMany: typedLoadMany[V](o.loadMany),
 	}
+	client.addStore(c.stream.ctx, &c.store, topic)
 	c.stream.isPrompt = true
 	c.stream.objection = c.explainRelay
 	if client.isInMemory {
@@ -103,7 +123,16 @@ func missingLoader[V any](context.Context, string) (none V, err error) {
 	return none, errors.New("overlay: a cache needs a function that loads a key, as in NewCache(client, topic, load)")
 }
 
-// Current reports whether the cache is in use. While it is not, each Get calls the loader.
+func typedLoadMany[V any](option any) loadMany[V] {
+	if load, fits := option.(loadMany[V]); fits || option == nil {
+		return load
+	}
+	return func(context.Context, []string) (none map[string]V, err error) {
+		return nil, fmt.Errorf("overlay: the function of WithLoadMany must return a %T", none)
+	}
+}
+
+// Current reports whether the cache is in use. While it is not, reads go to the loader.
 func (c *Cache[V]) Current() bool { return c.isCurrentAt(now()) }
 
 // Reason says why the cache is not current, such as "disconnected" or "no_relay". It is empty if the cache is current.
@@ -120,11 +149,16 @@ func (c *Cache[V]) WaitUntilCurrent(ctx context.Context) error {
 	return c.stream.waitUntilCurrent(ctx, "the cache")
 }
 
-// Stats returns the counts since the cache was created.
+// Stats returns a snapshot of the counts.
 func (c *Cache[V]) Stats() CacheStats {
+	unsentKeys := c.outbox.unsentKeys()
 	c.store.mu.Lock()
 	defer c.store.mu.Unlock()
-	return c.stats
+	stats := c.store.stats
+	stats.Entries = uint64(len(c.store.entries.byKey))
+	stats.Evictions = c.store.entries.evictions
+	stats.UnsentKeys = uint64(unsentKeys)
+	return stats
 }
 
 // Get returns the cached value, or else the loader's. Callers that miss the same key share one load, but no error. If ctx
@@ -133,27 +167,82 @@ func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 	began := now()
 	c.store.mu.Lock()
 	// It is checked under the lock, so that no flight begins after the cache was emptied for a doubt.
-	if !c.isCurrentAt(began) {
-		c.stats.Bypassed++
-		c.store.mu.Unlock()
-		return c.bypass(ctx, key)
-	}
-	if entry := c.store.entries.get(key, began); entry != nil {
-		c.stats.Hits++
+	entry, flight := c.store.find(ctx, key, began, c.isCurrentAt(began))
+	if entry != nil {
 		c.store.mu.Unlock()
 		return entry.value, nil
 	}
-	c.stats.Misses++
-	flight := c.store.flightFor(key, began)
-	turn := flight.join()
-	c.store.mu.Unlock()
-	return flight.await(ctx, turn)
+	return c.miss(ctx, flight)
+}
+
+// miss is called under the lock, and releases it.
+func (c *Cache[V]) miss(ctx context.Context, f *flight[V]) (value V, err error) {
+	r := newRead(&c.store)
+	r.join(f)
+	err = r.complete(ctx, func(ctx context.Context, _ []string) (map[string]V, error) {
+		value, err = c.load(ctx, f.key)
+		return map[string]V{f.key: value}, err
+	})
+	if err != nil {
+		return value, err
+	}
+	return r.found[f.key], nil
+}
+
+// GetMany does what [Cache.Get] does for each key, with one call of the function of [WithLoadMany] for those that it must
+// load itself. A key that this function leaves out is not in the result. Without it, it gets one key after the other.
+func (c *Cache[V]) GetMany(ctx context.Context, keys ...string) (map[string]V, error) {
+	keys = unique(keys)
+	if c.loadMany == nil {
+		return c.getEach(ctx, keys)
+	}
+	r := newRead(&c.store)
+	began := now()
+	c.store.mu.Lock()
+	isCurrent := c.isCurrentAt(began)
+	for _, key := range keys {
+		if entry, flight := c.store.find(ctx, key, began, isCurrent); entry != nil {
+			r.found[key] = entry.value
+		} else {
+			r.join(flight)
+		}
+	}
+	if err := r.complete(ctx, c.loadMany); err != nil {
+		return nil, err
+	}
+	return r.found, nil
+}
+
+func (c *Cache[V]) getEach(ctx context.Context, keys []string) (map[string]V, error) {
+	found := make(map[string]V, len(keys))
+	for _, key := range keys {
+		value, err := c.Get(ctx, key)
+		if err != nil {
+			return nil, err
+		}
+		found[key] = value
+	}
+	return found, nil
+}
+
+// unique returns each key once, in their order.
+func unique(keys []string) (result []string) {
+	seen := make(map[string]bool, len(keys))
+	for _, key := range keys {
+		if !seen[key] {
+			seen[key] = true
+			result = append(result, key)
+		}
+	}
+	return result
 }
 
 // Invalidate drops the keys here at once, and publishes them for all other replicas. Change the database first.
 // If it fails, the cache goes on trying in the background, unless the status is 400 or 403.
 func (c *Cache[V]) Invalidate(ctx context.Context, keys ...string) error {
-	c.store.drop(keys...)
+	for _, s := range c.stream.client.storesOf(c.topic) {
+		s.drop(keys...)
+	}
 	// JSON would change such a key, and the other replicas would keep its entry.
 	if slices.ContainsFunc(keys, func(key string) bool { return !utf8.ValidString(key) }) {
 		return errors.New("overlay: the keys of a cache must be UTF-8")
@@ -163,120 +252,14 @@ func (c *Cache[V]) Invalidate(ctx context.Context, keys ...string) error {
 
 // Clear is like [Cache.Invalidate], for all keys.
 func (c *Cache[V]) Clear(ctx context.Context) error {
-	c.store.dropAll()
+	for _, s := range c.stream.client.storesOf(c.topic) {
+		s.dropAll()
+	}
 	return c.outbox.send(ctx, invalidation{isAll: true}).orNil()
 }
 
-// Close ends the subscription. From then on, each Get calls the loader.
+// Close ends the subscription. From then on, reads go to the loader.
 func (c *Cache[V]) Close() {
 	c.stream.close()
 	c.store.dropAll()
-}
-
-func (c *Cache[V]) isCurrentAt(at instant) bool { return c.isVouchedAt(at) && c.stream.isCurrentAt(at) }
-
-func (c *Cache[V]) isVouchedAt(at instant) bool {
-	return !c.needsHeartbeats || at < instant(c.vouchedUntil.Load())
-}
-
-func (c *Cache[V]) explainRelay() string {
-	if c.isVouchedAt(now()) {
-		return ""
-	}
-	return "no relay has sent a heartbeat on " + c.topic + " in the last 5 s"
-}
-
-// bypass may see a newer value than the cache has or gets meanwhile, and no later read may go back to that.
-func (c *Cache[V]) bypass(ctx context.Context, key string) (V, error) {
-	c.store.drop(key)
-	value, err := c.store.load(ctx, key)
-	if err == nil {
-		c.store.drop(key)
-	}
-	return value, err
-}
-
-func (c *Cache[V]) connect(ctx context.Context) error {
-	if c.position == "" {
-		c.store.dropAll()
-	}
-	err := c.stream.connect(ctx, "/messages", url.Values{"topic": {c.topic}, "after": {c.position}})
-	// After a rollback, the sidecar may not understand the position.
-	if statusOf(err) == http.StatusBadRequest {
-		c.position = ""
-	}
-	return err
-}
-
-func (c *Cache[V]) handleNext(connection *connection) error {
-	var event cloudEvent
-	if err := connection.read(connection.ctx, event.decodeMember); err != nil {
-		return err
-	}
-	if c.needsHeartbeats {
-		c.checkRelay(&event, connection)
-	}
-	// Repeats are not skipped, because a publisher may use an id again.
-	switch {
-	case event.OverlayTopic != "":
-		c.handleMessage(&event)
-	case event.Type == gapType:
-		c.store.dropAll()
-	default:
-		if err := event.handleNotice(connection); err != nil {
-			return err
-		}
-		// Behind a cut, the mesh can lose a message without a gap.
-		if event.isIsolated() {
-			c.store.dropAll()
-		}
-	}
-	c.position = event.OverlayPosition
-	return nil
-}
-
-func (c *Cache[V]) checkRelay(event *cloudEvent, connection *connection) {
-	at := now()
-	// The next heartbeat may be an old one, from a frozen sidecar or a healed cut, and must revive nothing.
-	if !c.isVouchedAt(at) {
-		c.store.dropAll()
-	}
-	if isHeartbeat(event.DataContentType) && connection.isCurrentAt(at) {
-		c.vouchedUntil.Store(int64(at + heartbeatLifetime))
-	}
-}
-
-func (c *Cache[V]) handleMessage(event *cloudEvent) {
-	if keys, isUnderstood := invalidatedKeys(event); isUnderstood {
-		c.store.drop(keys...)
-		return
-	}
-	c.store.dropAll()
-	var members map[string]bool
-	if json.Unmarshal(event.Data, &members) != nil || len(members) != 1 || !members["clear"] {
-		c.stream.client.warn("a message on " + c.topic + " has emptied the cache, because it is no array of strings: " +
-			`publish keys as in ["42"], with the content type application/json`)
-	}
-}
-
-// invalidatedKeys understands an array of strings, and a pack of such arrays and strings.
-func invalidatedKeys(event *cloudEvent) (keys []string, isUnderstood bool) {
-	var items []any
-	if json.Unmarshal(event.Data, &items) != nil || items == nil {
-		return nil, false
-	}
-	for _, item := range items {
-		inner, isArray := item.([]any)
-		if !isArray || event.DataContentType != packType {
-			inner = []any{item}
-		}
-		for _, each := range inner {
-			key, isString := each.(string)
-			if !isString {
-				return nil, false
-			}
-			keys = append(keys, key)
-		}
-	}
-	return keys, true
 }

@@ -43,6 +43,14 @@ type Client struct {
 	busy map[*Publisher]struct{}
 	// The outboxes that have keys to send. The channel is closed when they have none left.
 	sending map[*outbox]chan struct{}
+	// The stores of the open caches, with their topics.
+	stores map[anyStore]string
+}
+
+// An anyStore is a store of any type of values.
+type anyStore interface {
+	drop(keys ...string)
+	dropAll()
 }
 
 // A ClientOption configures [NewClient].
@@ -104,7 +112,19 @@ func newClient() *Client {
 		warned:  map[string]time.Time{},
 		busy:    map[*Publisher]struct{}{},
 		sending: map[*outbox]chan struct{}{},
+		stores:  map[anyStore]string{},
 	}
+}
+
+// SetCurrent begins or ends an outage of a client for tests. As in a partition, writes go on. It returns an error for any
+// other client.
+func (c *Client) SetCurrent(isCurrent bool) error {
+	e, isInMemory := c.transport.(*exchange)
+	if !isInMemory {
+		return errors.New("overlay: only a client for tests has SetCurrent: create it with NewInMemoryClient")
+	}
+	e.setCurrent(isCurrent)
+	return nil
 }
 
 // Close flushes the client's publishers, waits up to 5 s for invalidations, and closes everything that it has opened.
@@ -131,6 +151,30 @@ func (c *Client) Close() error {
 	c.cancel()
 	c.transport.close()
 	return errors.Join(errs...)
+}
+
+// addStore notes a cache's store until its lifetime ends.
+func (c *Client) addStore(lifetime context.Context, s anyStore, topic string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.stores[s] = topic
+	context.AfterFunc(lifetime, func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		delete(c.stores, s)
+	})
+}
+
+// storesOf returns the stores that follow a topic. They get its messages too, but perhaps after Invalidate has returned.
+func (c *Client) storesOf(topic string) (found []anyStore) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for s, followed := range c.stores {
+		if matches([]string{followed}, topic) {
+			found = append(found, s)
+		}
+	}
+	return found
 }
 
 func (c *Client) setSending(o *outbox, isSending bool) {

@@ -13,6 +13,8 @@ type entries[V any] struct {
 	byKey map[string]*list.Element
 	// Its elements are of the type *loaded[V], and the least recently used comes first.
 	order list.List
+	// How many entries the capacity has pushed out.
+	evictions uint64
 }
 
 // loaded is the result of a load.
@@ -43,6 +45,7 @@ func (e *entries[V]) add(entry *loaded[V]) {
 	e.byKey[entry.key] = e.order.PushBack(entry)
 	if len(e.byKey) > e.capacity {
 		e.remove(e.order.Front().Value.(*loaded[V]).key)
+		e.evictions++
 	}
 }
 

@@ -34,6 +34,7 @@ type exchange struct {
 	created time.Time
 
 	mu          sync.Mutex
+	state       sidecarState
 	subscribers map[*connection]reader
 	watchers    map[*connection]reader
 	values      map[string]*storedValue
@@ -71,6 +72,7 @@ func newExchange(ctx context.Context) *exchange {
 	return &exchange{
 		ctx:         ctx,
 		created:     time.Now(),
+		state:       sidecarState{Current: true},
 		subscribers: map[*connection]reader{},
 		watchers:    map[*connection]reader{},
 		values:      map[string]*storedValue{},
@@ -91,7 +93,7 @@ func (e *exchange) send(ctx context.Context, r request) (response, *Error) {
 	case isTopic:
 		answer, prompt = e.publish(topic, r)
 	case !isKey:
-		answer = object{"values": e.list(target.Query()["key"]), "current": true, "remembers_since": e.created}.response()
+		answer = object{"values": e.list(target.Query()["key"]), "current": e.state.Current, "remembers_since": e.created}.response()
 	case r.method == http.MethodGet:
 		answer = e.get(key)
 	case r.method == http.MethodPut:
@@ -100,11 +102,37 @@ func (e *exchange) send(ctx context.Context, r request) (response, *Error) {
 		prompt = e.delete(key)
 	}
 	e.mu.Unlock()
-	// A test then need not wait for its caches and watches.
+	waitUntilIdle(prompt)
+	return answer, nil
+}
+
+func (e *exchange) setCurrent(isCurrent bool) {
+	e.mu.Lock()
+	e.state = sidecarState{Current: isCurrent}
+	if !isCurrent {
+		e.state.Reason = "partition"
+		e.state.Detail = "the test has called SetCurrent(false)"
+	}
+	position := object{"type": positionType, "data": e.state, "overlayposition": strconv.FormatUint(e.messages, 10)}
+	prompt := deliver(e.subscribers, position, nil)
+	prompt = append(prompt, deliver(e.watchers, e.stateEvent(), nil)...)
+	e.mu.Unlock()
+	waitUntilIdle(prompt)
+}
+
+// stateEvent returns the state as a watch gets it.
+func (e *exchange) stateEvent() object {
+	if e.state.Current {
+		return object{"type": "synced", "remembers_since": e.created}
+	}
+	return object{"type": "unsynced", "remembers_since": e.created, "reason": e.state.Reason, "detail": e.state.Detail}
+}
+
+// waitUntilIdle spares a test the wait for its caches and watches.
+func waitUntilIdle(prompt []*connection) {
 	for _, c := range prompt {
 		c.waitUntilIdle()
 	}
-	return answer, nil
 }
 
 func (e *exchange) connect(ctx, lifetime context.Context, r request) (*connection, *Error) {
@@ -151,10 +179,15 @@ func (e *exchange) admit(ctx context.Context, r request) (*url.URL, *Error) {
 }
 
 // broadcast gives an event to the readers of a topic or key, and returns those that are prompt.
-func broadcast(readers map[*connection]reader, name string, event object) (prompt []*connection) {
+func broadcast(readers map[*connection]reader, name string, event object) []*connection {
+	return deliver(readers, event, func(r reader) bool { return matches(r.names, name) })
+}
+
+// deliver gives an event to the readers that it concerns, which for nil are all. It returns those that are prompt.
+func deliver(readers map[*connection]reader, event object, concerns func(reader) bool) (prompt []*connection) {
 	text := event.encode()
 	for c, r := range readers {
-		if !matches(r.names, name) {
+		if concerns != nil && !concerns(r) {
 			continue
 		}
 		if c.push(text, never)-len(text) >= maxUnreadBytes {
@@ -170,7 +203,8 @@ func broadcast(readers map[*connection]reader, name string, event object) (promp
 func (e *exchange) subscribe(lifetime context.Context, after string) *connection {
 	newest := strconv.FormatUint(e.messages, 10)
 	position := cmp.Or(after, newest)
-	c := newConnection(lifetime, http.Header{"Overlay-Current": {"true"}, "Overlay-Position": {position}}, never)
+	c := newConnection(lifetime, http.Header{"Overlay-Position": {position}}, never)
+	c.setState(e.state)
 	if position != newest {
 		c.push(object{"type": gapType, "data": object{"missed": 0}, "overlayposition": newest}.encode(), never)
 	}
@@ -201,7 +235,7 @@ func (e *exchange) watch(lifetime context.Context, names []string) *connection {
 	for _, change := range e.list(names) {
 		c.push(change.encode(), never)
 	}
-	c.push(object{"type": "synced", "remembers_since": e.created}.encode(), never)
+	c.push(e.stateEvent().encode(), never)
 	return c
 }
 
@@ -222,7 +256,7 @@ func (e *exchange) list(names []string) []object {
 }
 
 func (e *exchange) get(key string) response {
-	header := http.Header{"Overlay-Current": {"true"}}
+	header := http.Header{"Overlay-Current": {strconv.FormatBool(e.state.Current)}}
 	value := e.values[key]
 	if value == nil {
 		return response{status: http.StatusNotFound, header: header}

@@ -2,7 +2,6 @@ package overlay
 
 import (
 	"container/list"
-	"context"
 	"time"
 )
 
@@ -10,12 +9,21 @@ import (
 const slowLoad = time.Second
 
 // A flight has the callers that have missed one key. They share the first success, and never an error.
+//
+// A caller joins, and waits for its release. It then takes first, or else calls begin, and one of succeed, fail and
+// handOver. One that gives up before begin calls leave. All of that happens under the store's lock.
 type flight[V any] struct {
 	store *store[V]
 	key   string
 	began instant
+	// The cache was not current. Callers join such a flight only before its first load, and nothing is kept.
+	isBypass bool
+	hasBegun bool
+	// Whether its first load waits for the end of an earlier flight, whose successor it is.
+	isHeld    bool
+	successor *flight[V]
 
-	// Its elements are of the type *turn, and the oldest comes first.
+	// Its elements are of the type *turn[V], and the oldest comes first.
 	waiters list.List
 	// The callers that load, or have been released to do so.
 	loaders     int
@@ -25,109 +33,83 @@ type flight[V any] struct {
 	takesNewest bool
 }
 
-// A turn is one caller's place in a flight.
-type turn struct {
-	// It is closed after the first success, or when the caller must load for itself. It is nil for the first caller.
-	released chan struct{}
+// A turn is one caller's place in a flight. It is released after the first success, or when the caller must load.
+type turn[V any] struct {
+	flight *flight[V]
+	read   *read[V]
 	// It is nil once the caller is released.
 	place *list.Element
+	// The caller has taken the flight's value, or has begun to load.
+	isTaken       bool
+	loadBegan     instant
+	beganAttached bool
 }
 
 func (f *flight[V]) isAttached() bool { return f.store.flights[f.key] == f }
 
-// join is called under the lock. The caller then releases that, and passes the turn to await.
-func (f *flight[V]) join() *turn {
-	if f.loaders == 0 {
-		f.addLoader()
-		return &turn{}
-	}
-	t := &turn{released: make(chan struct{})}
+func (f *flight[V]) holdBehind(earlier *flight[V]) {
+	earlier.successor = f
+	f.isHeld = true
+	f.newestBegan = earlier.newestBegan
+}
+
+func (f *flight[V]) join(t *turn[V]) {
 	t.place = f.waiters.PushBack(t)
+	if f.loaders == 0 && !f.isHeld {
+		f.release(t.place)
+	}
 	f.armTimer()
-	return t
 }
 
-// await returns the flight's first success, or else the result of the caller's own load.
-func (f *flight[V]) await(ctx context.Context, t *turn) (V, error) {
-	if t.released == nil {
-		return f.run(ctx)
+func (f *flight[V]) begin(t *turn[V]) {
+	// A bypassing load may see a newer value than the cache has or gets meanwhile, and no read may go back to that.
+	if f.isBypass {
+		f.store.remove(f.key)
 	}
-	select {
-	case <-t.released:
-	case <-ctx.Done():
-	}
-	f.store.mu.Lock()
-	first := f.first
-	err := ctx.Err()
-	if first == nil && err != nil {
-		f.leave(t)
-	}
-	f.store.mu.Unlock()
-	switch {
-	case first != nil:
-		return first.value, nil
-	case err != nil:
-		var none V
-		return none, err
-	}
-	return f.run(ctx)
-}
-
-func (f *flight[V]) run(ctx context.Context) (value V, err error) {
-	f.store.mu.Lock()
-	began := now()
-	beganAttached := f.isAttached()
-	f.store.mu.Unlock()
-	hasReturned := false
-	// It is deferred, since the loader may panic.
-	defer func() {
-		f.store.mu.Lock()
-		defer f.store.mu.Unlock()
-		switch {
-		case hasReturned && err == nil:
-			// This load may have seen a newer value than the flight that has replaced this one.
-			if !beganAttached && f.first == nil {
-				f.store.remove(f.key)
-			}
-			value = f.succeed(&loaded[V]{f.key, value, began})
-		case hasReturned && ctx.Err() == nil:
-			f.releaseAll()
-			f.removeLoader()
-		default:
-			f.releaseOne()
-			f.removeLoader()
-		}
-	}()
-	value, err = f.store.load(ctx, f.key)
-	hasReturned = true
-	return value, err
+	f.hasBegun = true
+	t.loadBegan = now()
+	t.beganAttached = f.isAttached()
 }
 
 // succeed returns the value that the caller of this load gets.
-func (f *flight[V]) succeed(result *loaded[V]) V {
+func (f *flight[V]) succeed(t *turn[V], value V) V {
+	// This load may have seen a newer value than the flight that has replaced this one.
+	if f.isBypass || (!t.beganAttached && f.first == nil) {
+		f.store.remove(f.key)
+	}
 	if f.first == nil {
-		f.first = result
+		f.first = &loaded[V]{f.key, value, t.loadBegan}
 		if f.isAttached() {
-			delete(f.store.flights, f.key)
-			f.store.entries.add(result)
+			f.store.entries.add(f.first)
 		}
 		f.releaseAll()
+		f.end()
 	}
 	// A later load may have seen a newer value than the one that is kept, to which the next read would go back.
-	if f.first.began < result.began {
+	if f.first.began < t.loadBegan {
 		return f.first.value
 	}
-	return result.value
+	return value
 }
 
-// leave removes a waiter that has given up. If it was to load, another does.
-func (f *flight[V]) leave(t *turn) {
-	if t.place != nil {
-		f.waiters.Remove(t.place)
-		return
-	}
+// fail makes all waiters load for themselves.
+func (f *flight[V]) fail() {
+	f.releaseAll()
+	f.removeLoader()
+}
+
+// handOver makes one waiter load, in the place of a caller that has given up.
+func (f *flight[V]) handOver() {
 	f.releaseOne()
 	f.removeLoader()
+}
+
+func (f *flight[V]) leave(t *turn[V]) {
+	if t.place != nil {
+		f.waiters.Remove(t.place)
+	} else {
+		f.handOver()
+	}
 }
 
 func (f *flight[V]) armTimer() {
@@ -174,20 +156,35 @@ func (f *flight[V]) releaseAll() {
 }
 
 func (f *flight[V]) release(place *list.Element) {
-	t := f.waiters.Remove(place).(*turn)
+	t := f.waiters.Remove(place).(*turn[V])
 	t.place = nil
-	f.addLoader()
-	close(t.released)
-}
-
-func (f *flight[V]) addLoader() {
+	f.isHeld = false
 	f.loaders++
 	f.newestBegan = now()
+	t.read.handleRelease(t)
 }
 
 func (f *flight[V]) removeLoader() {
 	f.loaders--
-	if f.loaders == 0 && f.isAttached() {
+	if f.loaders == 0 {
+		f.end()
+	}
+}
+
+func (f *flight[V]) end() {
+	if f.isAttached() {
 		delete(f.store.flights, f.key)
+	}
+	if f.store.bypasses[f.key] == f {
+		delete(f.store.bypasses, f.key)
+	}
+	successor := f.successor
+	f.successor = nil
+	switch {
+	case successor == nil || !successor.isHeld:
+	case successor.waiters.Len() > 0:
+		successor.releaseOne()
+	default:
+		successor.end()
 	}
 }

@@ -27,6 +27,13 @@ type invalidation struct {
 	isAll bool
 }
 
+func (i invalidation) count() int {
+	if i.isAll {
+		return 1
+	}
+	return len(i.keys)
+}
+
 func (i invalidation) content() content {
 	if i.isAll {
 		return content{jsonType, []byte(clearMessage)}
@@ -95,7 +102,9 @@ type outbox struct {
 	queue       []*batch
 	queuedKeys  map[string]*batch
 	queuedBytes int
-	isSending   bool
+	// The keys that have left the queue, and are not accepted or given up yet.
+	keysInFlight int
+	isSending    bool
 	// Why the keys that wait are not accepted yet, if an attempt has failed.
 	failure *Error
 }
@@ -147,6 +156,16 @@ func (o *outbox) hasKeys() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.isSending
+}
+
+func (o *outbox) unsentKeys() int {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	count := o.keysInFlight
+	for _, b := range o.queue {
+		count += b.count()
+	}
+	return count
 }
 
 func (o *outbox) expired(cause error) *Error {
@@ -231,6 +250,7 @@ func (o *outbox) dequeue() *batch {
 		delete(o.queuedKeys, key)
 	}
 	o.queuedBytes -= b.bytes
+	o.keysInFlight += b.count()
 	return b
 }
 
@@ -266,6 +286,7 @@ func (o *outbox) accept(b *batch) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.failure = nil
+	o.keysInFlight -= b.count()
 	b.replace()
 }
 
@@ -274,6 +295,7 @@ func (o *outbox) split(b *batch) []*batch {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if len(b.keys) <= 1 {
+		o.keysInFlight -= b.count()
 		b.replace(o.enqueueAll())
 		return nil
 	}
@@ -293,6 +315,7 @@ func (o *outbox) handleRefusal(b *batch, failure *Error) {
 	}
 	o.mu.Lock()
 	o.failure = nil
+	o.keysInFlight -= b.count()
 	b.fail(failure)
 	if isKept {
 		o.failure = failure

@@ -7,21 +7,64 @@ import (
 
 // A store has the entries of a cache, and the flights that fill them.
 type store[V any] struct {
-	load func(context.Context, string) (V, error)
-
-	// It also guards all flights, and is never held during a load.
+	// It also guards all flights and reads, and is never held during a load.
 	mu      sync.Mutex
 	entries entries[V]
 	// The keys that are being loaded. An invalidation detaches the flight, so that nobody joins it and nothing is kept.
 	flights map[string]*flight[V]
+	// The newest flight of each key that bypasses the cache, until it is over.
+	bypasses map[string]*flight[V]
+	// Its share of runningLoaders.
+	loaders int64
+	// Only the counts that the entries and the outbox don't have.
+	stats CacheStats
 }
 
-// flightFor is called under the lock. It replaces a flight that is older than the ttl, whose result may have expired already.
+// find is called under the lock. It counts the read, and returns the key's entry, or else the flight to join.
+func (s *store[V]) find(ctx context.Context, key string, at instant, isCurrent bool) (*loaded[V], *flight[V]) {
+	if !isCurrent {
+		s.stats.Bypassed++
+		return nil, s.bypassFor(key, at)
+	}
+	if runningLoaders.Load() > s.loaders && needsFreshLoad(ctx, s) {
+		s.stats.Bypassed++
+		s.remove(key)
+		return nil, s.flightFor(key, at)
+	}
+	if entry := s.entries.get(key, at); entry != nil {
+		s.stats.Hits++
+		return entry, nil
+	}
+	s.stats.Misses++
+	return nil, s.flightFor(key, at)
+}
+
+// flightFor replaces a flight that is older than the ttl, whose result may have expired already.
 func (s *store[V]) flightFor(key string, at instant) *flight[V] {
 	if f := s.flights[key]; f == nil || s.entries.hasExpired(f.began, at) {
 		s.flights[key] = &flight[V]{store: s, key: key, began: at}
 	}
 	return s.flights[key]
+}
+
+// bypassFor returns a flight that has yet to load. Without invalidations, no other is fresh enough for a call.
+func (s *store[V]) bypassFor(key string, at instant) *flight[V] {
+	newest := s.bypasses[key]
+	if newest != nil && !newest.hasBegun {
+		return newest
+	}
+	f := &flight[V]{store: s, key: key, began: at, isBypass: true}
+	if newest != nil {
+		f.holdBehind(newest)
+	}
+	s.bypasses[key] = f
+	return f
+}
+
+// countLoaders is called under the lock.
+func (s *store[V]) countLoaders(change int64) {
+	s.loaders += change
+	runningLoaders.Add(change)
 }
 
 // remove is called under the lock.
@@ -41,6 +84,9 @@ func (s *store[V]) drop(keys ...string) {
 func (s *store[V]) dropAll() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if len(s.entries.byKey) > 0 {
+		s.stats.Flushes++
+	}
 	s.entries.clear()
 	clear(s.flights)
 }

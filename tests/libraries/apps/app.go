@@ -29,6 +29,9 @@ type command struct {
 	Timeout, Since, TTL, Seconds                                 float64
 	MaxEntries                                                   int  `json:"max_entries"`
 	RequireRelay                                                 bool `json:"require_relay"`
+	HasLoadMany                                                  bool `json:"has_load_many"`
+	IsCurrent                                                    bool `json:"is_current"`
+	Values                                                       map[string]string
 	Load                                                         int64
 	Value, How                                                   string
 	Calls                                                        []command
@@ -42,7 +45,9 @@ var (
 	publisher    *overlay.Publisher
 	subscription *overlay.Subscription
 	watch        *overlay.Watch
-	cache        *overlay.Cache[string]
+	cache, inner *overlay.Cache[string]
+	// The context of the last call of the outer cache's loader.
+	lastLoader atomic.Pointer[context.Context]
 
 	receipts  []func() (string, error)
 	queued    atomic.Int64
@@ -146,26 +151,91 @@ func ends(ctx context.Context, key string) (result []any, err error) {
 	return result, nil
 }
 
-func load(ctx context.Context, key string) (string, error) {
+// askSuite reports a load, whose members have a key or several keys.
+func askSuite(ctx context.Context, members object) (row command, err error) {
 	number := loadCount.Add(1)
 	rows := make(chan command, 1)
 	loads.Store(number, rows)
-	send(object{"load": number, "key": key, "caller": ctx.Value(callerKey{})})
-	var row command
+	members["load"] = number
+	members["caller"] = ctx.Value(callerKey{})
+	send(members)
 	select {
 	case row = <-rows:
 	case <-ctx.Done():
-		return "", ctx.Err()
+		return row, ctx.Err()
 	}
 	switch row.How {
 	case "fail":
-		return "", errors.New("no such row")
+		return row, errors.New("no such row")
 	case "panic":
 		panic("Panic")
+	}
+	return row, nil
+}
+
+func load(ctx context.Context, key string) (string, error) {
+	row, err := askSuite(ctx, object{"key": key})
+	switch row.How {
 	case "reenter":
 		return cache.Get(ctx, key)
+	case "nest":
+		return inner.Get(ctx, key)
 	}
-	return row.Value, nil
+	return row.Value, err
+}
+
+func outerLoad(ctx context.Context, key string) (string, error) {
+	lastLoader.Store(&ctx)
+	return load(ctx, key)
+}
+
+func loadMany(ctx context.Context, keys []string) (map[string]string, error) {
+	row, err := askSuite(ctx, object{"keys": keys})
+	if row.How == "nest" {
+		return inner.GetMany(ctx, keys...)
+	}
+	return row.Values, err
+}
+
+func openCache(c command) {
+	var options []overlay.CacheOption
+	if c.TTL != 0 {
+		options = append(options, overlay.WithTTL(seconds(c.TTL)))
+	}
+	if c.RequireRelay {
+		options = append(options, overlay.RequireRelay())
+	}
+	if c.MaxEntries != 0 {
+		options = append(options, overlay.WithMaxEntries(c.MaxEntries))
+	}
+	if c.HasLoadMany {
+		options = append(options, overlay.WithLoadMany(loadMany))
+	}
+	switch {
+	case c.How == "without a loader":
+		cache = overlay.NewCache[string](client, c.Topic, nil, options...)
+	case c.How == "with a loader of numbers":
+		numbers := func(context.Context, []string) (map[string]int, error) { return nil, nil }
+		cache = overlay.NewCache(client, c.Topic, load, overlay.WithLoadMany(numbers))
+	case c.What == "inner":
+		inner = overlay.NewCache(client, c.Topic, load, options...)
+	default:
+		cache = overlay.NewCache(client, c.Topic, outerLoad, options...)
+	}
+}
+
+func cacheOf(c command) *overlay.Cache[string] {
+	if c.What == "inner" {
+		return inner
+	}
+	return cache
+}
+
+func stats(s overlay.CacheStats) object {
+	return object{
+		"hits": s.Hits, "misses": s.Misses, "bypassed": s.Bypassed, "entries": s.Entries,
+		"evictions": s.Evictions, "loads": s.Loads, "flushes": s.Flushes, "unsent_keys": s.UnsentKeys,
+	}
 }
 
 func onChange(key string, v *overlay.Value) {
@@ -287,9 +357,9 @@ func run(ctx context.Context, c command) (result any, err error) {
 	case "wait_until_current":
 		err = map[string]func(context.Context) error{"watch": watch.WaitUntilCurrent, "cache": cache.WaitUntilCurrent}[c.What](ctx)
 	case "is_current":
-		result = map[string]interface{ Current() bool }{"subscription": subscription, "watch": watch, "cache": cache}[c.What].Current()
+		result = map[string]interface{ Current() bool }{"subscription": subscription, "watch": watch, "cache": cache, "inner": inner}[c.What].Current()
 	case "reason":
-		result = orNil(map[string]interface{ Reason() string }{"": subscription, "watch": watch, "cache": cache}[c.What].Reason())
+		result = orNil(map[string]interface{ Reason() string }{"": subscription, "subscription": subscription, "watch": watch, "cache": cache}[c.What].Reason())
 	case "get":
 		found, err := client.Get(ctx, c.Key)
 		return answer(found), err
@@ -309,23 +379,15 @@ func run(ctx context.Context, c command) (result any, err error) {
 	case "ends":
 		return ends(ctx, c.Key)
 	case "open_cache":
-		var options []overlay.CacheOption
-		if c.TTL != 0 {
-			options = append(options, overlay.WithTTL(seconds(c.TTL)))
-		}
-		if c.RequireRelay {
-			options = append(options, overlay.RequireRelay())
-		}
-		if c.MaxEntries != 0 {
-			options = append(options, overlay.WithMaxEntries(c.MaxEntries))
-		}
-		if c.How == "without a loader" {
-			cache = overlay.NewCache[string](client, c.Topic, nil, options...)
-		} else {
-			cache = overlay.NewCache(client, c.Topic, load, options...)
-		}
+		openCache(c)
 	case "cached":
-		return cache.Get(ctx, c.Key)
+		return cacheOf(c).Get(ctx, c.Key)
+	case "cached_many":
+		return cache.GetMany(ctx, c.Keys...)
+	case "cached_in_last_loader":
+		return inner.Get(*lastLoader.Load(), c.Key)
+	case "set_current":
+		err = client.SetCurrent(c.IsCurrent)
 	case "read_while":
 		return readWhile(ctx, c.Key, c.Value)
 	case "invalidate":
@@ -337,8 +399,7 @@ func run(ctx context.Context, c command) (result any, err error) {
 	case "clear":
 		err = cache.Clear(ctx)
 	case "stats":
-		stats := cache.Stats()
-		result = object{"hits": stats.Hits, "misses": stats.Misses, "bypassed": stats.Bypassed}
+		result = stats(cacheOf(c).Stats())
 	case "loaded":
 		rows, _ := loads.LoadAndDelete(c.Load)
 		rows.(chan command) <- c

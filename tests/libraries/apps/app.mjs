@@ -11,6 +11,7 @@ const loads = new Map();
 let loadCount = 0;
 let receipts = [];
 let pause = 0;
+let inLastLoader;
 // One for each command, by its id.
 const abortControllers = new Map();
 // The id of the command that is running.
@@ -44,14 +45,30 @@ function listing({ values, current, remembersSince }) {
   return { values: Object.fromEntries(entries), current, remembers_since: remembersSince?.getTime() ?? null };
 }
 
-async function load(key) {
+/** `what` has a `key`, or several `keys`. */
+async function askSuite(what) {
   const number = loadCount++;
-  send({ load: number, key, caller: caller.getStore() ?? null });
-  const { value, how } = await new Promise((resolve) => loads.set(number, resolve));
-  if (how === "fail") throw new Error("no such row");
+  send({ load: number, ...what, caller: caller.getStore() ?? null });
+  const answer = await new Promise((resolve) => loads.set(number, resolve));
+  if (answer.how === "fail") throw new Error("no such row");
   // The reason of a rejection may be anything.
-  if (how === "panic") return Promise.reject(undefined);
+  return answer.how === "panic" ? Promise.reject(undefined) : answer;
+}
+
+async function load(key) {
+  const { value, how } = await askSuite({ key });
+  if (how === "nest") return open.inner.get(key);
   return how === "reenter" ? open.cache.get(key) : value;
+}
+
+function outerLoad(key) {
+  inLastLoader = AsyncLocalStorage.snapshot();
+  return load(key);
+}
+
+async function loadMany(keys) {
+  const { values, how } = await askSuite({ keys });
+  return how === "nest" ? open.inner.getMany(keys) : new Map(Object.entries(values));
 }
 
 async function onChange(key, value) {
@@ -133,10 +150,14 @@ const commands = {
     const found = [(await client.get(key)).value, (await client.list(key)).values.get(key), watch.get(key).value];
     return found.map(({ expires }) => (expires ? expires.getTime() / 1000 : null));
   },
-  open_cache({ topic, max_entries: maxEntries, ttl, require_relay: requireRelay }) {
-    open.cache = open.client.cache(topic, load, { maxEntries, ttl: ms(ttl), requireRelay });
+  open_cache({ topic, what = "cache", max_entries: maxEntries, ttl, require_relay: requireRelay, has_load_many }) {
+    const options = { maxEntries, ttl: ms(ttl), requireRelay, loadMany: has_load_many ? loadMany : undefined };
+    open[what] = open.client.cache(topic, what === "cache" ? outerLoad : load, options);
   },
-  cached: ({ key }) => open.cache.get(key),
+  cached: ({ key, what = "cache" }) => open[what].get(key),
+  cached_many: async ({ keys }) => Object.fromEntries(await open.cache.getMany(keys)),
+  cached_in_last_loader: ({ key }) => inLastLoader(() => open.inner.get(key)),
+  set_current: ({ is_current }) => open.client.setCurrent(is_current),
   async read_while({ key, value }) {
     let lastRead = null;
     for (;;) {
@@ -147,9 +168,12 @@ const commands = {
   },
   invalidate: ({ keys, timeout }) => open.cache.invalidate(keys.length === 1 ? keys[0] : keys, limits(timeout)),
   clear: ({ timeout }) => open.cache.clear(limits(timeout)),
-  stats: () => open.cache.stats,
-  loaded({ load, value, how }) {
-    loads.get(load)({ value, how });
+  stats({ what = "cache" }) {
+    const { unsentKeys, ...rest } = open[what].stats;
+    return { ...rest, unsent_keys: unsentKeys };
+  },
+  loaded({ load, ...answer }) {
+    loads.get(load)(answer);
     loads.delete(load);
   },
 };

@@ -80,10 +80,6 @@ def listing(listing):
     return {"values": values, "current": listing.current, "remembers_since": since}
 
 
-def stats(stats):
-    return {"hits": stats.hits, "misses": stats.misses, "bypassed": stats.bypassed}
-
-
 class Database:
     """Asks the suite for each value."""
 
@@ -91,10 +87,11 @@ class Database:
         self.loads = {}
         self.numbers = itertools.count()
 
-    def load(self, key):
+    def load(self, **what):
+        """`what` is a `key`, or several `keys`."""
         number = next(self.numbers)
         future = self.loads[number] = Future()
-        send(load=number, key=key, caller=caller.get())
+        send(load=number, caller=caller.get(), **what)
         return future
 
     def finish(self, number, value, how):

@@ -5,6 +5,8 @@ import inspect
 import os
 import sys
 import time
+from contextvars import copy_context
+from dataclasses import asdict
 
 from conversions import (
     Panic,
@@ -20,7 +22,6 @@ from conversions import (
     outcome_of_load,
     parse,
     send,
-    stats,
 )
 from rustyonions_overlay import AsyncClient
 
@@ -149,15 +150,32 @@ class App:
         ]
         return [end(value) for value in found]
 
-    async def open_cache(self, topic, **rest):
+    async def open_cache(self, topic, what="cache", has_load_many=False, **rest):
         async def load(key):
-            value, how = await asyncio.wrap_future(database.load(key))
-            return await self.cache.get(key) if how == "reenter" else outcome_of_load(value, how)
+            if what == "cache":
+                self.context = copy_context()
+            value, how = await asyncio.wrap_future(database.load(key=key))
+            if how in ("reenter", "nest"):
+                return await (self.inner if how == "nest" else self.cache).get(key)
+            return outcome_of_load(value, how)
 
-        self.cache = self.client.cache(topic, load, **rest)
+        async def load_many(keys):
+            values, how = await asyncio.wrap_future(database.load(keys=keys))
+            return await self.inner.get_many(keys) if how == "nest" else outcome_of_load(values, how)
 
-    async def cached(self, key):
-        return await self.cache.get(key)
+        setattr(self, what, self.client.cache(topic, load, load_many=load_many if has_load_many else None, **rest))
+
+    async def cached(self, key, what="cache"):
+        return await getattr(self, what).get(key)
+
+    async def cached_many(self, keys):
+        return await self.cache.get_many(keys)
+
+    async def cached_in_last_loader(self, key):
+        return await self.context.run(asyncio.create_task, self.inner.get(key))
+
+    async def set_current(self, is_current):
+        await self.client.set_current(is_current)
 
     async def read_while(self, key, value):
         last_read = None
@@ -173,11 +191,11 @@ class App:
     async def clear(self, **rest):
         await self.cache.clear(**rest)
 
-    async def stats(self):
-        return stats(self.cache.stats)
+    async def stats(self, what="cache"):
+        return asdict(getattr(self, what).stats)
 
-    async def loaded(self, load, value, how):
-        database.finish(load, value, how)
+    async def loaded(self, load, how, value=None, values=None):
+        database.finish(load, value if values is None else values, how)
 
 
 async def run(app, command):

@@ -6,6 +6,8 @@ import sys
 import threading
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextvars import copy_context
+from dataclasses import asdict
 
 from conversions import (
     Panic,
@@ -21,7 +23,6 @@ from conversions import (
     outcome_of_load,
     parse,
     send,
-    stats,
 )
 from rustyonions_overlay import Client
 
@@ -134,15 +135,32 @@ class App:
         found = [self.client.get(key).value, self.client.list(key).values[key], self.watch.get(key).value]
         return [end(value) for value in found]
 
-    def open_cache(self, topic, **rest):
+    def open_cache(self, topic, what="cache", has_load_many=False, **rest):
         def load(key):
-            value, how = database.load(key).result()
-            return self.cache.get(key) if how == "reenter" else outcome_of_load(value, how)
+            if what == "cache":
+                self.context = copy_context()
+            value, how = database.load(key=key).result()
+            if how in ("reenter", "nest"):
+                return (self.inner if how == "nest" else self.cache).get(key)
+            return outcome_of_load(value, how)
 
-        self.cache = self.client.cache(topic, load, **rest)
+        def load_many(keys):
+            values, how = database.load(keys=keys).result()
+            return self.inner.get_many(keys) if how == "nest" else outcome_of_load(values, how)
 
-    def cached(self, key):
-        return self.cache.get(key)
+        setattr(self, what, self.client.cache(topic, load, load_many=load_many if has_load_many else None, **rest))
+
+    def cached(self, key, what="cache"):
+        return getattr(self, what).get(key)
+
+    def cached_many(self, keys):
+        return self.cache.get_many(keys)
+
+    def cached_in_last_loader(self, key):
+        return self.context.run(self.inner.get, key)
+
+    def set_current(self, is_current):
+        self.client.set_current(is_current)
 
     def read_while(self, key, value):
         last_read = None
@@ -158,11 +176,11 @@ class App:
     def clear(self, **rest):
         self.cache.clear(**rest)
 
-    def stats(self):
-        return stats(self.cache.stats)
+    def stats(self, what="cache"):
+        return asdict(getattr(self, what).stats)
 
-    def loaded(self, load, value, how):
-        database.finish(load, value, how)
+    def loaded(self, load, how, value=None, values=None):
+        database.finish(load, value if values is None else values, how)
 
 
 def run(app, command):

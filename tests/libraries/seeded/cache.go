@@ -1,5 +1,5 @@
-// Draws overlapping reads, loads, failures, cancellations and invalidations for two caches. test_seeded.py has the rules.
-// A seed decides what each goroutine does, and the scheduler how they overlap.
+// Draws overlapping reads, loads, failures, cancellations, invalidations and outages for two caches.
+// test_seeded.py has the rules. A seed decides what each goroutine does, and the scheduler how they overlap.
 //
 //	go run . FIRST_SEED END
 package main
@@ -13,6 +13,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"runtime"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -50,21 +51,30 @@ func (r *rows) raise(key int, row int64) {
 	}
 }
 
+func (r *rows) snapshot() (numbers [3]int64) {
+	for key := range r {
+		numbers[key] = r[key].Load()
+	}
+	return numbers
+}
+
 type replica struct {
 	cache             *overlay.Cache[int64]
 	arrived, returned rows
 	reads             atomic.Uint64
 }
 
-// A read is one call of Get. Its context takes it to the loader.
+// A read is one call of Get, or of GetMany if it has several keys. Its context takes it to the loader.
 type read struct {
 	replica *replica
-	key     int
+	keys    []int
+	// It is made from within the other cache's loader.
+	isNested bool
 	// What its load does, and how often that yields first.
 	fate      string
 	yields    int
 	cancel    context.CancelFunc
-	hasLoaded bool
+	hasLoaded [3]bool
 	err       error
 	// It is closed when a load is stuck. The worker then goes on without it.
 	stuck chan struct{}
@@ -73,9 +83,13 @@ type read struct {
 type readKey struct{}
 
 type run struct {
-	seed     uint64
-	database rows
-	replicas [2]replica
+	seed   uint64
+	client *overlay.Client
+	// It is odd during an outage, and rises at each switch. The lock orders the switches.
+	outage    atomic.Int64
+	switching sync.Mutex
+	database  rows
+	replicas  [2]replica
 	// It is closed at the end, for the loads that are stuck.
 	ended chan struct{}
 	// The loads that have succeeded, which tell a hit from a shared load.
@@ -92,15 +106,25 @@ func yield(times int) {
 	}
 }
 
-func (r *run) load(ctx context.Context, key string) (int64, error) {
+func (r *run) load(ctx context.Context, name string) (int64, error) {
+	found, err := r.loadMany(ctx, []string{name})
+	return found[name], err
+}
+
+func (r *run) loadMany(ctx context.Context, names []string) (map[string]int64, error) {
 	own := ctx.Value(readKey{}).(*read)
-	if keys[own.key] != key || own.hasLoaded {
-		r.fail("a load has run for another caller, or twice")
+	found := map[string]int64{}
+	for _, name := range names {
+		key := slices.Index(keys, name)
+		if !slices.Contains(own.keys, key) || own.hasLoaded[key] {
+			r.fail("a load has run for another caller, or twice")
+		}
+		own.hasLoaded[key] = true
+		found[name] = r.database[key].Load()
 	}
-	own.hasLoaded = true
-	row := r.database[own.key].Load()
 	yield(own.yields)
 	count(own.fate, 1)
+	count("batch", min(len(names)-1, 1))
 	switch own.fate {
 	case "failed":
 		own.err = errors.New("no database")
@@ -110,21 +134,40 @@ func (r *run) load(ctx context.Context, key string) (int64, error) {
 	case "panicked":
 		panic(own)
 	case "stuck":
+		own.fate = "loaded"
 		close(own.stuck)
 		<-r.ended
 	case "reentered":
-		r.get(&read{replica: own.replica, key: own.key, fate: "loaded"}, 0)
+		r.get(ctx, &read{replica: own.replica, keys: own.keys, fate: "loaded"}, 0)
+	case "nested":
+		other := &r.replicas[0]
+		if other == own.replica {
+			other = &r.replicas[1]
+		}
+		r.get(ctx, &read{replica: other, keys: own.keys, fate: "loaded", isNested: true}, 0)
 	}
-	if row < own.replica.arrived[own.key].Load() {
+	if found[names[0]] < own.replica.arrived[slices.Index(keys, names[0])].Load() {
 		count("overtaken", 1)
 	}
 	r.successes.Add(1)
-	return row, own.err
+	return found, own.err
+}
+
+func (own *read) call(ctx context.Context) (map[string]int64, error) {
+	var names []string
+	for _, key := range own.keys {
+		names = append(names, keys[key])
+	}
+	if len(names) > 1 {
+		return own.replica.cache.GetMany(ctx, names...)
+	}
+	row, err := own.replica.cache.Get(ctx, names[0])
+	return map[string]int64{names[0]: row}, err
 }
 
 // get makes one read, and judges it. Unless patience is 0, the caller gives up after so many yields.
-func (r *run) get(own *read, patience int) {
-	ctx, cancel := context.WithCancel(context.WithValue(context.Background(), readKey{}, own))
+func (r *run) get(ctx context.Context, own *read, patience int) {
+	ctx, cancel := context.WithCancel(context.WithValue(ctx, readKey{}, own))
 	defer cancel()
 	own.cancel = cancel
 	if patience > 0 {
@@ -135,51 +178,66 @@ func (r *run) get(own *read, patience int) {
 			r.fail("a read got a panic that is not its own: %v", value)
 		}
 	}()
-	arrived := own.replica.arrived[own.key].Load()
-	returned := own.replica.returned[own.key].Load()
-	newest := r.database[own.key].Load()
+	arrived := own.replica.arrived.snapshot()
+	returned := own.replica.returned.snapshot()
+	stored := r.database.snapshot()
 	successes := r.successes.Load()
-	own.replica.reads.Add(1)
-	row, err := own.replica.cache.Get(ctx, keys[own.key])
+	outage := r.outage.Load()
+	own.replica.reads.Add(uint64(len(own.keys)))
+	found, err := own.call(ctx)
+	isInOutage := outage%2 == 1 && outage == r.outage.Load()
 	switch {
 	case err != nil && err == own.err:
+		return
 	case err != nil && err == ctx.Err():
 		count("gave up", 1)
+		return
 	case err != nil:
 		r.fail("a read got an error that is not its own: %v", err)
-	case row < arrived:
-		r.fail("a read of %d got %d after the invalidation of %d", own.key, row, arrived)
-	case row < returned:
-		r.fail("a read of %d went back from %d to %d", own.key, returned, row)
-	case !own.hasLoaded && successes == r.successes.Load():
-		count("hit", 1)
-	case !own.hasLoaded:
-		count("shared", 1)
 	}
-	if err == nil {
+	for _, key := range own.keys {
+		switch row, exists := found[keys[key]]; {
+		case !exists:
+			r.fail("a read lacks the key %d", key)
+		case row < arrived[key]:
+			r.fail("a read of %d got %d after the invalidation of %d", key, row, arrived[key])
+		case row < returned[key]:
+			r.fail("a read of %d went back from %d to %d", key, returned[key], row)
+		case (own.isNested || isInOutage) && row < stored[key]:
+			r.fail("a read of %d got %d, while its own query would get %d", key, row, stored[key])
+		case own.hasLoaded[key]:
+		case isInOutage:
+			count("shared in an outage", 1)
+		case successes == r.successes.Load():
+			count("hit", 1)
+		default:
+			count("shared", 1)
+		}
 		// No cache can tell which of two overlapping loads has read later, so rows written during this call don't count.
-		own.replica.returned.raise(own.key, min(row, newest))
+		own.replica.returned.raise(key, min(found[keys[key]], stored[key]))
 	}
 }
 
 func (r *run) read(random *rand.Rand) {
 	own := &read{
 		replica: &r.replicas[random.IntN(2)],
-		key:     random.IntN(len(keys)),
+		keys:    random.Perm(len(keys))[:max(random.IntN(6)-2, 1)],
 		fate:    "loaded",
 		yields:  random.IntN(20),
 		stuck:   make(chan struct{}),
 	}
-	// Each of the last two can cost its waiters a second.
+	// A load that is stuck or reenters can cost its waiters a second.
 	switch draw := random.IntN(100); {
 	case draw < 30:
 		own.fate = []string{"failed", "cancelled", "panicked"}[draw%3]
 	case draw < 32:
 		own.fate = []string{"stuck", "reentered"}[draw%2]
+	case draw < 42:
+		own.fate = "nested"
 	}
 	patience := max(random.IntN(50)-40, 0)
 	done := make(chan struct{})
-	go func() { defer close(done); r.get(own, patience) }()
+	go func() { defer close(done); r.get(context.Background(), own, patience) }()
 	select {
 	case <-done:
 	case <-own.stuck:
@@ -191,9 +249,12 @@ func (r *run) invalidate(random *rand.Rand) {
 	key := random.IntN(len(keys))
 	row := r.database[key].Load()
 	var err error
-	if random.IntN(4) == 0 {
+	switch random.IntN(4) {
+	case 0:
 		err = writer.Clear(context.Background())
-	} else {
+	case 1:
+		_, err = r.client.Publish(context.Background(), "rows", keys[key:key+1])
+	default:
 		err = writer.Invalidate(context.Background(), keys[key])
 	}
 	if err != nil {
@@ -204,6 +265,21 @@ func (r *run) invalidate(random *rand.Rand) {
 	}
 }
 
+func (r *run) switchOutage() {
+	r.switching.Lock()
+	defer r.switching.Unlock()
+	ends := r.outage.Load()%2 == 1
+	if ends {
+		r.outage.Add(1)
+	}
+	if err := r.client.SetCurrent(ends); err != nil {
+		r.fail("%v", err)
+	}
+	if !ends {
+		r.outage.Add(1)
+	}
+}
+
 func (r *run) work(random *rand.Rand) {
 	for range steps {
 		switch draw := random.IntN(2000); {
@@ -211,6 +287,8 @@ func (r *run) work(random *rand.Rand) {
 			r.read(random)
 		case draw < 1750:
 			r.database[random.IntN(len(keys))].Add(1)
+		case draw < 1770:
+			r.switchOutage()
 		case draw < 1999:
 			r.invalidate(random)
 		default:
@@ -221,10 +299,10 @@ func (r *run) work(random *rand.Rand) {
 
 func (r *run) run() {
 	defer time.AfterFunc(deadline, func() { r.fail("a caller hangs") }).Stop()
-	client := overlay.NewInMemoryClient()
-	defer client.Close()
+	r.client = overlay.NewInMemoryClient()
+	defer r.client.Close()
 	for index := range r.replicas {
-		r.replicas[index].cache = overlay.NewCache(client, "rows", r.load, overlay.WithMaxEntries(2+index))
+		r.replicas[index].cache = overlay.NewCache(r.client, "rows", r.load, overlay.WithLoadMany(r.loadMany), overlay.WithMaxEntries(2+index))
 	}
 	var working sync.WaitGroup
 	for worker := range uint64(workers) {

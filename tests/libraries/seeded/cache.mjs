@@ -1,4 +1,5 @@
-// Draws overlapping reads, loads, failures and invalidations for two caches, in virtual time. test_seeded.py has the rules.
+// Draws overlapping reads, loads, failures, invalidations and outages for two caches, in virtual time.
+// test_seeded.py has the rules.
 //
 //   node cache.mjs FIRST_SEED END
 
@@ -9,8 +10,10 @@ import { setImmediate as settle } from "node:timers/promises";
 import { Client } from "@rustyonions/overlay";
 
 const KEYS = ["a", "b", "c"];
+const PAGES = [["a", "b"], ["c", "b"], KEYS];
 const STEPS = 300;
-const situations = { hit: 0, shared: 0, failed: 0, cancelled: 0, overtaken: 0, stuck: 0, reentered: 0, bypassed: 0 };
+const situations = {};
+const count = (situation, times = 1) => (situations[situation] = (situations[situation] ?? 0) + times);
 
 let now = 0;
 const timers = new Set();
@@ -43,11 +46,13 @@ class Run {
   draws = 0;
   /** The loads that have succeeded, which tell a hit from a shared load. */
   successes = 0;
+  isInOutage = false;
 
   constructor(seed) {
     this.seed = seed;
     this.replicas = [0, 1].map(() => ({
-      cache: this.client.cache("rows", (key) => this.load(key), {
+      cache: this.client.cache("rows", async (key) => (await this.load([key])).get(key), {
+        loadMany: (keys) => this.load(keys),
         maxEntries: this.pick([2, 10]),
         ttl: this.pick([2_500, undefined]),
       }),
@@ -65,41 +70,59 @@ class Run {
     return items[this.below(items.length)];
   }
 
-  async load(key) {
+  async load(keys) {
     const read = caller.getStore();
-    if (read.key !== key || read.hasLoaded) this.faults.push("a load has run for another caller, or twice");
-    read.hasLoaded = true;
-    const row = this.database[key];
-    const fate = this.below(20);
-    if (fate === 0 && !read.isInner) {
-      situations.stuck++;
+    const rows = new Map(keys.map((key) => [key, this.database[key]]));
+    for (const key of keys) {
+      if (!read.keys.includes(key) || read.loaded.has(key))
+        this.faults.push("a load has run for another caller, or twice");
+      read.loaded.add(key);
+    }
+    if (keys.length > 1) count("batch");
+    const fate = read.isInner ? -1 : this.below(20);
+    if (fate === 0) {
+      count("stuck");
       this.openReads.delete(read);
       await new Promise(() => undefined);
     }
-    if (fate === 1 && !read.isInner) {
-      situations.reentered++;
-      await this.read(read.replica, key, { isInner: true });
+    if (fate === 1) {
+      count("reentered");
+      await this.read(read.replica, keys, { isInner: true });
+    }
+    if (fate === 2 || fate === 3) {
+      count("nested");
+      const other = this.replicas.find((replica) => replica !== read.replica);
+      await this.read(other, keys, { isInner: true, mustBeFresh: true });
     }
     read.error = await new Promise((resolve) => this.loads.push(resolve));
     if (read.error) throw read.error;
-    if (row < read.replica.arrived[key]) situations.overtaken++;
+    if (keys.some((key) => rows.get(key) < read.replica.arrived[key])) count("overtaken");
     this.successes++;
-    return row;
+    return rows;
   }
 
-  async read(replica, key, { isInner = false } = {}) {
-    const read = { replica, key, isInner };
-    const arrived = replica.arrived[key];
-    const returned = replica.returned[key];
-    const successes = this.successes;
-    replica.reads++;
+  async read(replica, keys, { isInner = false, mustBeFresh = false } = {}) {
+    const read = { replica, keys, isInner, loaded: new Set() };
+    const arrived = { ...replica.arrived };
+    const returned = { ...replica.returned };
+    const stored = { ...this.database };
+    const { successes, isInOutage } = this;
+    const get = async () => new Map([[keys[0], await replica.cache.get(keys[0])]]);
+    replica.reads += keys.length;
     this.openReads.add(read);
     try {
-      const row = await caller.run(read, () => replica.cache.get(key));
-      if (row < arrived) this.faults.push(`a read of ${key} got ${row} after the invalidation of ${arrived}`);
-      if (row < returned) this.faults.push(`a read of ${key} went back from ${returned} to ${row}`);
-      replica.returned[key] = Math.max(replica.returned[key], row);
-      if (!read.hasLoaded) situations[successes === this.successes ? "hit" : "shared"]++;
+      const rows = await caller.run(read, keys.length > 1 ? () => replica.cache.getMany(keys) : get);
+      for (const key of keys) {
+        const row = rows.get(key) ?? -1;
+        const got = `a read of ${key} got ${row}`;
+        if (row < arrived[key]) this.faults.push(`${got} after the invalidation of ${arrived[key]}`);
+        if (row < returned[key]) this.faults.push(`${got} after ${returned[key]}`);
+        if ((mustBeFresh || isInOutage) && row < stored[key]) this.faults.push(`${got}, but the row is ${stored[key]}`);
+        replica.returned[key] = Math.max(replica.returned[key], row);
+        if (read.loaded.has(key)) continue;
+        if (isInOutage) count("shared in an outage");
+        else count(successes === this.successes ? "hit" : "shared");
+      }
     } catch (error) {
       if (error !== read.error) this.faults.push(`a read got an error that is not its own: ${error}`);
     }
@@ -111,7 +134,7 @@ class Run {
     const [end] = this.loads.splice(this.below(this.loads.length), 1);
     const outcome = this.pick(["loaded", "loaded", "loaded", "failed", "cancelled"]);
     if (outcome === "loaded") return end();
-    situations[outcome]++;
+    count(outcome);
     end(outcome === "failed" ? new Error("no database") : globalThis.AbortSignal.abort().reason);
   }
 
@@ -120,26 +143,32 @@ class Run {
     const keys = this.pick([KEYS, ...KEYS.map((key) => [key])]);
     const rows = keys.map((key) => [key, this.database[key]]);
     const arrive = ({ arrived }) => rows.forEach(([key, row]) => (arrived[key] = Math.max(arrived[key], row)));
+    if (this.below(3) === 0) {
+      await this.client.publish("rows", keys);
+      return this.replicas.forEach(arrive);
+    }
     const givesUp = this.below(5) === 0;
     const options = { signal: givesUp ? globalThis.AbortSignal.abort() : undefined };
     const call = keys === KEYS ? writer.cache.clear(options) : writer.cache.invalidate(keys, options);
-    arrive(writer);
-    if (givesUp) {
-      await assert.rejects(call);
-      // The keys are sent nevertheless.
-      await settle();
-    } else {
-      await call;
-    }
     this.replicas.forEach(arrive);
+    await (givesUp ? assert.rejects(call) : call);
+  }
+
+  async switchOutage() {
+    const isCurrent = this.isInOutage;
+    this.isInOutage = false;
+    await this.client.setCurrent(isCurrent);
+    this.isInOutage = !isCurrent;
   }
 
   async step() {
     const draw = this.below(1000);
-    if (draw < 450) void this.read(this.pick(this.replicas), this.pick(KEYS));
+    if (draw < 330) void this.read(this.pick(this.replicas), [this.pick(KEYS)]);
+    else if (draw < 450) void this.read(this.pick(this.replicas), this.pick(PAGES));
     else if (draw < 700) this.endLoad();
     else if (draw < 850) this.database[this.pick(KEYS)]++;
     else if (draw < 930) this.calls.push(this.invalidate());
+    else if (draw < (this.isInOutage ? 950 : 938)) await this.switchOutage();
     else if (draw < 999) await advance(this.pick([300, 1_000]));
     else this.pick(this.replicas).cache.close();
     // The next step comes at once, within the library's chain of promises, or after it.
@@ -159,7 +188,7 @@ class Run {
     for (const { cache, reads } of this.replicas) {
       const { hits, misses, bypassed } = cache.stats;
       if (hits + misses + bypassed !== reads) this.faults.push("the counts don't add up to the reads");
-      situations.bypassed += bypassed;
+      count("bypassed", bypassed);
     }
     await this.client.close();
     assert.deepEqual(this.faults, [], `seed ${this.seed}: ${this.faults[0]}`);

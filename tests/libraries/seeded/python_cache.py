@@ -1,10 +1,13 @@
-"""Draws overlapping reads, loads, failures, cancellations and invalidations for Python's caches.
+"""Draws overlapping reads, loads, failures, cancellations, invalidations and outages for Python's caches.
 
     python_cache.py threads|asyncio memory|sidecar FIRST_SEED SEEDS
 
 A seed decides what each caller does, but not how the system schedules threads. The judge knows only what callers and
-loaders have seen. An invalidation has arrived when the cache's own `invalidate` has returned. In memory, that also
-holds for another replica's call, since a write there returns only when all caches have handled it.
+loaders have seen. An invalidation has arrived when `invalidate` of one of the client's caches has returned. In memory,
+that also holds for `publish`, since a write there returns only when all caches have handled it.
+
+A cache of pages loads from the cache of rows, on the same topic or another. Such a read, and one in an outage, must be
+as fresh as the database.
 """
 
 import asyncio
@@ -37,8 +40,8 @@ LOADS = {
     "read own key": 5,
     "read other key": 5,
 }
-# `there` is another replica. An unannounced write stands for one whose invalidation is still on its way.
-WRITES = ["invalidate", "invalidate", "invalidate there", "invalidate there", "clear", "clear there", "unannounced"]
+# `there` is another cache. An unannounced write stands for one whose invalidation is still on its way.
+WRITES = ["invalidate", "invalidate there", "publish", "publish", "clear", "clear there", "unannounced"]
 
 
 class LoadError(Exception):
@@ -51,14 +54,26 @@ class GaveUp(BaseException):
 
 @dataclass(eq=False)
 class Read:
-    key: str
+    # With several, it calls `get_many`.
+    keys: list[str]
     # What its load does, if it gets to load, and how often it lets others run meanwhile.
     load: str
     pauses: int
     holds_lock: bool = False
     # Only with asyncio: after how many turns of the loop the read is cancelled.
     patience: int | None = None
-    has_loaded: bool = False
+    is_nested: bool = False
+    loaded: set[str] = field(default_factory=set)
+
+
+@dataclass
+class PageRead:
+    key: str
+
+
+@dataclass
+class Switch:
+    is_current: bool
 
 
 @dataclass
@@ -91,6 +106,8 @@ class Trial:
         writes = draw.choice([0.05, 0.2, 0.4])
         # Such a load takes a lock that some readers hold, which can cost seconds. So only some seeds have it.
         self._loads = LOADS | {"lock": draw.choice([0, 0, 0, 0, 0, 15])}
+        self._switches = draw.choice([0, 0.1]) if exchange == "memory" else 0
+        self.page_topic = draw.choice([self.topic, f"{self.topic}.pages"])
         self.plans = [[self._draw_step(draw, writes) for _ in range(STEPS)] for _ in range(CALLERS)]
         self._is_in_memory = exchange == "memory"
         self._seen = seen
@@ -100,35 +117,43 @@ class Trial:
         self._arrived = dict.fromkeys(self.keys, 0)
         self._returned = dict.fromkeys(self.keys, 0)
         self._reads = 0
+        # Each outage has an object of its own.
+        self._outage = None
 
     def _draw_step(self, draw, writes):
         if draw.random() < writes:
             return Write(draw.sample(self.keys, draw.randint(1, len(self.keys))), draw.choice(WRITES))
+        if draw.random() < self._switches:
+            return Switch(draw.random() < 0.5)
+        if draw.random() < 0.15:
+            return PageRead(draw.choice(self.keys))
+        keys = draw.sample(self.keys, draw.choice([1, draw.randint(1, len(self.keys))]))
         [load] = draw.choices(list(self._loads), list(self._loads.values()))
         patience = draw.randrange(12) if draw.random() < 0.2 else None
-        return Read(draw.choice(self.keys), load, draw.randrange(10), draw.random() < 0.05, patience)
+        return Read(keys, load, draw.randrange(10), draw.random() < 0.05, patience)
 
     def nested_read(self, read):
-        key = read.key if read.load == "read own key" else self.keys[self.keys.index(read.key) - 1]
-        return Read(key, "succeed", read.pauses)
+        key = read.keys[0] if read.load == "read own key" else self.keys[self.keys.index(read.keys[0]) - 1]
+        return Read([key], "succeed", read.pauses)
 
-    def select(self, key):
+    def select(self, keys):
         read = reading.get()
-        assert read.key == key and not read.has_loaded, f"the loader of {key} runs in the context of {read}"
-        read.has_loaded = True
+        assert set(keys) <= set(read.keys) - read.loaded, f"the loader of {keys} runs in the context of {read}"
+        read.loaded.update(keys)
         with self._lock:
-            row = Row(key, self._database[key], read, self._reads)
+            rows = {key: Row(key, self._database[key], read, self._reads) for key in keys}
             if read.load == "miss a write":
-                self._database[key] += 1
-        return row
+                self._database[keys[0]] += 1
+        return rows
 
-    def finish(self, row):
+    def finish(self, rows):
+        read = reading.get()
         with self._lock:
-            self._seen[f"load: {row.loaded_by.load}"] += 1
-            self._seen["overtaken load"] += row.version < self._arrived[row.key]
-        if row.loaded_by.load == "fail":
-            raise LoadError(row.loaded_by)
-        return row
+            self._seen[f"load: {read.load}"] += 1
+            self._seen["load of several keys"] += len(rows) > 1
+            self._seen["overtaken load"] += any(row.version < self._arrived[key] for key, row in rows.items())
+        if read.load == "fail":
+            raise LoadError(read)
 
     @contextlib.contextmanager
     def writing(self, write):
@@ -137,32 +162,59 @@ class Trial:
                 self._database[key] += 1
             versions = {key: self._database[key] for key in write.keys}
         yield
-        if write.how in ("invalidate", "clear") or (self._is_in_memory and write.how != "unannounced"):
+        if write.how != "unannounced" and (self._is_in_memory or write.how != "publish"):
             with self._lock:
                 for key, version in versions.items():
                     self._arrived[key] = max(self._arrived[key], version)
 
     @contextlib.contextmanager
+    def switching(self, switch):
+        """Switches must not overlap."""
+        if switch.is_current:
+            self._outage = None
+        yield
+        if not switch.is_current:
+            self._outage = self._outage or object()
+
+    def page_judge(self, read):
+        arrived = self._arrived[read.key]
+
+        def judge(row):
+            assert row.version >= arrived, f"{read} has got {row} after the invalidation of version {arrived}"
+
+        return judge
+
+    @contextlib.contextmanager
     def judging(self, read, *, selects_in_order):
-        """Surrounds a `get`, and yields the function that judges its result.
+        """Surrounds a `get` or `get_many`, and yields the function that judges its rows.
 
         If loads select their rows in the order in which they begin, the replica must never return to an older row.
         """
         with self._lock:
-            self._reads += 1
+            self._reads += len(read.keys)
             number = self._reads
-            arrived = self._arrived[read.key]
-            returned = self._returned[read.key]
+            arrived = self._arrived.copy()
+            returned = self._returned.copy()
+            stored = self._database.copy()
+            outage = self._outage
 
-        def judge(row):
-            assert row.key == read.key, f"{read} has got {row}"
-            assert row.version >= arrived, f"{read} has got {row} after the invalidation of version {arrived}"
-            assert row.version >= returned or not selects_in_order, f"{read} has got {row} after version {returned}"
-            assert row.loaded_by.load not in ("fail", "give up"), f"{read} has got the row of a failed load"
-            with self._lock:
-                self._returned[read.key] = max(self._returned[read.key], row.version)
-                self._seen["load begun for a waiter"] += not read.has_loaded and row.loaded_at > number
-                self._seen["row of another caller"] += not read.has_loaded
+        def judge(rows):
+            assert [row.key for row in rows.values()] == list(rows) == read.keys, f"{read} has got {rows}"
+            is_in_outage = outage is not None and outage is self._outage
+            for key, row in rows.items():
+                got = f"{read} has got {row}"
+                assert row.version >= arrived[key], f"{got} after the invalidation of version {arrived[key]}"
+                assert row.version >= returned[key] or not selects_in_order, f"{got} after version {returned[key]}"
+                if read.is_nested or is_in_outage:
+                    assert row.version >= stored[key], f"{got}, while its own query would get version {stored[key]}"
+                assert row.loaded_by.load not in ("fail", "give up"), f"{read} has got the row of a failed load"
+                is_shared = key not in read.loaded
+                with self._lock:
+                    self._returned[key] = max(self._returned[key], row.version)
+                    self._seen["load begun for a waiter"] += is_shared and row.loaded_at > number
+                    self._seen["row of another caller"] += is_shared
+                    self._seen["row shared in an outage"] += is_shared and is_in_outage
+                    self._seen["nested read"] += read.is_nested
 
         token = reading.set(read)
         try:
@@ -188,55 +240,81 @@ def preempt(seed):
         return trace_line
 
     def trace_call(frame, *_):
-        return trace_line if frame.f_code.co_filename.endswith(("_entries.py", "_cache.py")) else None
+        return (
+            trace_line
+            if frame.f_code.co_filename.endswith(("_entries.py", "_cache.py", "_store.py", "_flight.py", "_read.py"))
+            else None
+        )
 
     threading.settrace(trace_call)
 
 
 def run_threads(trial, client):
     lock = threading.RLock()
+    switch_lock = threading.Lock()
 
-    def load(key):
-        row = trial.select(key)
-        read = row.loaded_by
+    def load_many(keys):
+        rows = trial.select(keys)
+        read = reading.get()
         if read.load == "be overtaken":
-            write(Write([key], WRITES[read.pauses % len(WRITES)]))
+            write(Write(keys[:1], WRITES[read.pauses % len(WRITES)]))
         time.sleep(read.pauses / 5000)
         if read.load.startswith("read"):
             get(trial.nested_read(read))
         if read.load == "lock":
             with lock:
                 pass
-        trial.finish(row)
+        trial.finish(rows)
         if read.load == "give up":
             raise GaveUp(read)
-        return row
+        return rows
+
+    def load(key):
+        return load_many([key])[key]
+
+    def load_page(key):
+        return get(Read([key], "succeed", 1, is_nested=True))[key]
 
     def get(read):
         with (
             lock if read.holds_lock else contextlib.nullcontext(),
             trial.judging(read, selects_in_order=False) as judge,
         ):
-            judge(cache.get(read.key))
+            rows = cache.get_many(read.keys) if len(read.keys) > 1 else {read.keys[0]: cache.get(read.keys[0])}
+            judge(rows)
+            return rows
 
     def call(plan):
         for step in plan:
-            if isinstance(step, Read):
-                get(step)
-            else:
-                write(step)
+            match step:
+                case Read():
+                    get(step)
+                case PageRead():
+                    judge = trial.page_judge(step)
+                    judge(pages.get(step.key))
+                case Switch():
+                    with switch_lock, trial.switching(step):
+                        client.set_current(step.is_current)
+                case Write():
+                    write(step)
 
     def write(step):
         with trial.writing(step):
+            # In this order, a page could be loaded from a row that has yet to be dropped.
+            if trial.page_topic != trial.topic and step.how != "unannounced":
+                pages.invalidate(*step.keys)
             writer = other if step.how.endswith("there") else cache
             if step.how.startswith("clear"):
                 writer.clear()
             elif step.how.startswith("invalidate"):
                 writer.invalidate(*step.keys)
+            elif step.how == "publish":
+                client.publish(trial.topic, step.keys)
 
     with client, ThreadPoolExecutor(CALLERS) as pool:
-        cache = client.cache(trial.topic, load, **trial.options)
+        cache = client.cache(trial.topic, load, load_many=load_many, **trial.options)
         other = client.cache(trial.topic, load)
+        pages = client.cache(trial.page_topic, load_page)
         list(pool.map(call, trial.plans))
         trial.check_counts(cache.stats)
 
@@ -249,11 +327,11 @@ async def run_tasks(trial, client):
         for _ in range(turns):
             await asyncio.sleep(0)
 
-    async def load(key):
-        row = trial.select(key)
-        read = row.loaded_by
+    async def load_many(keys):
+        rows = trial.select(keys)
+        read = reading.get()
         if read.load == "be overtaken":
-            await write(Write([key], WRITES[read.pauses % len(WRITES)]))
+            await write(Write(keys[:1], WRITES[read.pauses % len(WRITES)]))
         await pause(read.pauses)
         # An invalidation passes through threads, and takes far longer than a turn of the loop.
         await asyncio.sleep(0.002 if read.pauses > 6 else 0)
@@ -262,17 +340,26 @@ async def run_tasks(trial, client):
         if read.load == "lock" and not has_lock.get():
             async with lock:
                 pass
-        trial.finish(row)
+        trial.finish(rows)
         if read.load == "give up":
             asyncio.current_task().cancel()
             await asyncio.Event().wait()
-        return row
+        return rows
+
+    async def load(key):
+        return (await load_many([key]))[key]
+
+    async def load_page(key):
+        return (await get(Read([key], "succeed", 1, is_nested=True)))[key]
 
     async def get(read):
         async with lock if read.holds_lock else contextlib.nullcontext():
             has_lock.set(has_lock.get() or read.holds_lock)
             with trial.judging(read, selects_in_order=True) as judge:
-                judge(await cache.get(read.key))
+                keys = read.keys
+                rows = await cache.get_many(keys) if len(keys) > 1 else {keys[0]: await cache.get(keys[0])}
+                judge(rows)
+                return rows
 
     async def get_impatiently(read):
         task = asyncio.create_task(get(read))
@@ -281,26 +368,41 @@ async def run_tasks(trial, client):
             task.cancel()
         await asyncio.wait([task])
         if task.cancelled():
-            has_given_up = read.patience is not None or (read.has_loaded and read.load == "give up")
+            has_given_up = read.patience is not None or (read.loaded and read.load == "give up")
             assert has_given_up, f"{read} is cancelled because of another caller"
         else:
             task.result()
 
     async def call(plan):
         for step in plan:
-            await (get_impatiently(step) if isinstance(step, Read) else write(step))
+            match step:
+                case Read():
+                    await get_impatiently(step)
+                case PageRead():
+                    judge = trial.page_judge(step)
+                    judge(await pages.get(step.key))
+                case Switch():
+                    with trial.switching(step):
+                        await client.set_current(step.is_current)
+                case Write():
+                    await write(step)
 
     async def write(step):
         with trial.writing(step):
+            if trial.page_topic != trial.topic and step.how != "unannounced":
+                await pages.invalidate(*step.keys)
             writer = other if step.how.endswith("there") else cache
             if step.how.startswith("clear"):
                 await writer.clear()
             elif step.how.startswith("invalidate"):
                 await writer.invalidate(*step.keys)
+            elif step.how == "publish":
+                await client.publish(trial.topic, step.keys)
 
     async with client:
-        cache = client.cache(trial.topic, load, **trial.options)
+        cache = client.cache(trial.topic, load, load_many=load_many, **trial.options)
         other = client.cache(trial.topic, load)
+        pages = client.cache(trial.page_topic, load_page)
         await asyncio.gather(*map(call, trial.plans))
         trial.check_counts(cache.stats)
 
@@ -319,10 +421,10 @@ def main(kind, exchange, first_seed, seeds):
         else:
             asyncio.run(run_tasks(trial, client))
     print(dict(seen))
-    expected = ["hit", "row of another caller", "load: fail", "load: give up", "load: read own key"]
+    expected = ["hit", "row of another caller", "load: fail", "load: give up", "load: read own key", "nested read"]
     # With a sidecar, the few seeds begin while the cache is bypassed, and need not get to the rarer situations.
     if exchange == "memory":
-        expected += ["overtaken load", "load begun for a waiter"]
+        expected += ["overtaken load", "load begun for a waiter", "load of several keys", "row shared in an outage"]
     assert all(seen[situation] for situation in expected), f"not all of {expected} have come about"
 
 

@@ -1,9 +1,11 @@
 """Runs the seeded tests of the caches for Node.js and Go. OVERLAY_SEEDS may name other seeds, such as 200..900.
 
-Two caches of a client in memory read rows that only rise. An invalidation has arrived at both when its call returns.
+Two caches of a client in memory read rows that only rise, with `get` and `get_many`. An invalidation has arrived at
+both when its call returns.
 
 - No read that begins after an invalidation has arrived gets an older row.
 - No read gets an older row than an earlier read of the same cache has returned.
+- A read in an outage, or from within the other cache's loader, is as fresh as its own query would be.
 - A caller gets no error, cancellation or panic but its own, and the loader runs in its context.
 - No caller hangs, unless its own load does.
 """
@@ -19,6 +21,7 @@ import pytest
 HERE = Path(__file__).parent
 SEEDS = os.environ.get("OVERLAY_SEEDS", "all").replace("all", "0..200").split("..")
 SITUATIONS = ["hit", "shared", "failed", "cancelled", "overtaken", "stuck", "reentered", "bypassed"]
+SITUATIONS += ["batch", "nested", "shared in an outage"]
 
 
 def node_command():

@@ -1,14 +1,17 @@
 // A read-through cache whose keys are dropped by messages.
 
+import { types } from "node:util";
 import type { Connection } from "./connection.js";
-import { wellFormed } from "./encoding.js";
-import { Entries } from "./entries.js";
+import { matches, wellFormed } from "./encoding.js";
 import { OverlayError } from "./error.js";
 import { Exchange } from "./exchange.js";
 import { Flight } from "./flight.js";
+import { needsFreshLoad, noteClosed, noteOpened } from "./nesting.js";
 import { CALL, type CallOptions, checkOptions } from "./options.js";
 import { ALL, CLEAR, type Keys, Outbox } from "./outbox.js";
+import { read } from "./read.js";
 import { HEARTBEAT_LIFETIME, isHeartbeat } from "./relay.js";
+import { Store } from "./store.js";
 import { Stream } from "./stream.js";
 import { type CloudEvent, GAP, handleNotice, isIsolated, packed } from "./subscription.js";
 import type { Transport } from "./transport.js";
@@ -16,7 +19,9 @@ import type { Transport } from "./transport.js";
 /** It limits the harm of an invalidation that never comes. */
 const DEFAULT_TTL = 3_600_000;
 
-export interface CacheOptions {
+export interface CacheOptions<V = never> {
+  /** Loads several keys at once for `getMany`. It leaves out the keys that have no value. */
+  loadMany?: (keys: string[]) => ReadonlyMap<string, V> | PromiseLike<ReadonlyMap<string, V>>;
   /** Beyond this number, the least recently used entry is evicted. The default is 10,000. */
   maxEntries?: number;
   /** The lifetime of an entry, in milliseconds. The default is one hour. With `Infinity`, it has no end. */
@@ -25,14 +30,24 @@ export interface CacheOptions {
   requireRelay?: boolean;
 }
 
-/** How the calls of `get` were served. Each call counts once. */
+/** What a cache has done. Each key of a read counts once under one of the first three. */
 export interface CacheStats {
   /** The cache had the key. */
   hits: number;
   /** The cache lacked the key, so the caller loaded it or shared a load. */
   misses: number;
-  /** The cache was not current, or was closed. */
+  /** The cache was not current, or was read from within another cache's loader. */
   bypassed: number;
+  /** How many it has now. */
+  entries: number;
+  /** The entries that `maxEntries` has pushed out. */
+  evictions: number;
+  /** The calls of either loader. */
+  loads: number;
+  /** How often it was emptied while it had entries. */
+  flushes: number;
+  /** The invalidated keys that the mesh has yet to accept. A `clear` counts as one. */
+  unsentKeys: number;
 }
 
 /** Understands an array of strings, and a pack of such arrays and strings. Any other message stands for all keys. */
@@ -41,6 +56,18 @@ function invalidatedKeys(event: CloudEvent): Keys {
   return Array.isArray(keys) && keys.every((key) => typeof key === "string") ? keys : ALL;
 }
 
+function checkValues<V>(values: ReadonlyMap<string, V>): ReadonlyMap<string, V> {
+  if (!types.isMap(values)) throw new TypeError("loadMany must return a Map from each key to its value");
+  // With the numbers of a database, each key would seem to be absent.
+  if ([...values.keys()].some((key) => typeof key !== "string")) {
+    throw new TypeError("the keys of a cache are strings: convert those that loadMany returns");
+  }
+  return values;
+}
+
+/** The stores of each client's open caches, with their topics. */
+const openStores = new WeakMap<Transport, Map<Pick<Store<unknown>, "drop">, string>>();
+
 /** A read-through cache. */
 export class Cache<V> {
   readonly #transport: Transport;
@@ -48,34 +75,37 @@ export class Cache<V> {
   readonly #outbox: Outbox;
   readonly #topic: string;
   readonly #load: (key: string) => V | PromiseLike<V>;
-  readonly #ttl: number;
-  /** It holds promises, so that a hit need not make one. */
-  readonly #entries: Entries<Promise<V>>;
-  /** The keys that are being loaded. An invalidation removes the flight, so that nobody joins it and nothing is kept. */
-  readonly #flights = new Map<string, Flight<V>>();
-  readonly #stats: CacheStats = { hits: 0, misses: 0, bypassed: 0 };
+  readonly #loadMany: CacheOptions<V>["loadMany"];
+  readonly #store: Store<V>;
   #position = "";
   /** Until when the last heartbeat counts. It is infinite if the cache needs none. */
   #vouchedUntil: number;
 
   /** @internal */
-  constructor(transport: Transport, topic: string, load: (key: string) => V | PromiseLike<V>, options: CacheOptions) {
+  constructor(
+    transport: Transport,
+    topic: string,
+    load: (key: string) => V | PromiseLike<V>,
+    options: CacheOptions<V>,
+  ) {
     const maxEntries = options.maxEntries ?? 10_000;
-    this.#ttl = options.ttl ?? DEFAULT_TTL;
-    if (!(maxEntries >= 1 && this.#ttl > 0))
+    const ttl = options.ttl ?? DEFAULT_TTL;
+    if (!(maxEntries >= 1 && ttl > 0))
       throw new RangeError("maxEntries and ttl must be positive: for entries without an end, pass ttl: Infinity");
-    this.#entries = new Entries(maxEntries);
+    this.#store = new Store(maxEntries, ttl);
     this.#transport = transport;
     this.#topic = topic;
     this.#load = load;
+    this.#loadMany = options.loadMany;
     // A test has no relay, and invalidates for itself.
     this.#vouchedUntil = options.requireRelay && !(transport instanceof Exchange) ? -Infinity : Infinity;
     this.#outbox = new Outbox(transport, topic);
     this.#stream = new Stream(transport, topic, { isPrompt: true });
+    if (!this.#stream.isClosed) this.#register();
     void this.#stream.follow(this.#connect.bind(this), this.#handle.bind(this));
   }
 
-  /** Whether the cache is in use. While it is not, each `get` calls the loader. */
+  /** Whether the cache is in use. While it is not, reads go to the loader. */
   get current(): boolean {
     return this.#isCurrentAt(performance.now());
   }
@@ -85,9 +115,10 @@ export class Cache<V> {
     return this.#stream.reason ?? (performance.now() < this.#vouchedUntil ? undefined : "no_relay");
   }
 
-  /** A snapshot of the counts since the cache was created. */
+  /** A snapshot of the counts. */
   get stats(): CacheStats {
-    return { ...this.#stats };
+    const { counts, entries } = this.#store;
+    return { ...counts, entries: entries.size, evictions: entries.evictions, unsentKeys: this.#outbox.unsentKeys };
   }
 
   /** Resolves once the cache is current. It rejects with the reason when the time is over, or the cache is closed. */
@@ -102,18 +133,34 @@ export class Cache<V> {
   get(key: string): Promise<V> {
     // With another type, no message could ever name the key.
     if (typeof key !== "string") return Promise.reject(new TypeError("the keys of a cache are strings"));
+    const found = this.#find(key, performance.now());
+    return found instanceof Flight ? this.#miss(found) : found;
+  }
+
+  /**
+   * Does what `get` does for each key, with one call of `loadMany` for those that it must load itself. A key that
+   * `loadMany` leaves out is not in the result. Without `loadMany`, it gets one key after the other.
+   */
+  async getMany(keys: Iterable<string>): Promise<Map<string, V>> {
+    if (typeof keys === "string") throw new TypeError("getMany takes an array of keys: for one key, call get");
+    const asked = [...new Set(keys)];
+    if (asked.some((key) => typeof key !== "string")) throw new TypeError("the keys of a cache are strings");
+    const result = new Map<string, V>();
+    const loadMany = this.#loadMany;
+    if (!loadMany) {
+      for (const key of asked) result.set(key, await this.get(key));
+      return result;
+    }
+
     const now = performance.now();
-    if (!this.#isCurrentAt(now)) {
-      this.#stats.bypassed++;
-      return this.#bypass(key);
+    const found = new Map(asked.map((key) => [key, this.#find(key, now)]));
+    const flights = [...found.values()].filter((each) => each instanceof Flight);
+    const loaded = await read(this.#store, flights, async (own) => checkValues(await loadMany(own)));
+    for (const [key, each] of found) {
+      if (!(each instanceof Flight)) result.set(key, await each);
+      else if (loaded.has(key)) result.set(key, loaded.get(key) as V);
     }
-    const cached = this.#entries.get(key, now);
-    if (cached) {
-      this.#stats.hits++;
-      return cached;
-    }
-    this.#stats.misses++;
-    return this.#flightFor(key, now).join();
+    return result;
   }
 
   /**
@@ -126,7 +173,7 @@ export class Cache<V> {
     if (list.some((key) => typeof key !== "string")) {
       throw new TypeError("the keys of a cache are strings: pass several as an array");
     }
-    this.#drop(list);
+    this.#dropInClient(list);
     for (const key of list) wellFormed(key);
     await this.#outbox.send(list, options);
   }
@@ -134,50 +181,66 @@ export class Cache<V> {
   /** Like `invalidate`, for all keys. */
   async clear(options: CallOptions = {}): Promise<void> {
     checkOptions(options, CALL);
-    this.#drop(ALL);
+    this.#dropInClient(ALL);
     await this.#outbox.send(ALL, options);
   }
 
-  /** Ends the subscription. From then on, each `get` calls the loader. */
+  /** Ends the subscription. From then on, reads go to the loader. */
   close(): void {
     this.#stream.close();
-    this.#drop(ALL);
+    this.#store.drop(ALL);
   }
 
   #isCurrentAt(now: number): boolean {
     return now < this.#vouchedUntil && this.#stream.isCurrentAt(now);
   }
 
-  /** This load may see a newer value than the cache has or gets meanwhile, and no later read may go back to that. */
-  async #bypass(key: string): Promise<V> {
-    this.#drop([key]);
-    const value = await this.#load(key);
-    this.#drop([key]);
-    return value;
+  /** Counts the read, and returns the key's entry, or the flight that the caller must join at once. */
+  #find(key: string, now: number): Promise<V> | Flight<V> {
+    const store = this.#store;
+    if (!this.#isCurrentAt(now)) {
+      store.counts.bypassed++;
+      return store.bypassFor(key);
+    }
+    if (needsFreshLoad(store)) {
+      store.counts.bypassed++;
+      store.drop([key]);
+      return store.flightFor(key, now);
+    }
+    const cached = store.entries.get(key, now);
+    if (cached) {
+      store.counts.hits++;
+      return cached;
+    }
+    store.counts.misses++;
+    return store.flightFor(key, now);
   }
 
-  /** A flight that is older than the `ttl` is replaced, since its result may have expired already. */
-  #flightFor(key: string, now: number): Flight<V> {
-    const flight = this.#flights.get(key);
-    return flight && now < flight.began + this.#ttl ? flight : this.#newFlight(key);
+  async #miss(flight: Flight<V>): Promise<V> {
+    const { key } = flight;
+    const found = await read(this.#store, [flight], async () => new Map([[key, await this.#load(key)]]));
+    return found.get(key) as V;
   }
 
-  #newFlight(key: string): Flight<V> {
-    const flight: Flight<V> = new Flight({
-      load: () => this.#load(key),
-      isAttached: () => this.#flights.get(key) === flight,
-      keep: (value, loadBegan) => {
-        this.#flights.delete(key);
-        this.#entries.set(key, Promise.resolve(value), loadBegan + this.#ttl);
-      },
-      drop: () => this.#drop([key]),
+  #register(): void {
+    const stores = openStores.get(this.#transport) ?? new Map();
+    openStores.set(this.#transport, stores.set(this.#store, this.#topic));
+    noteOpened(this.#store);
+    this.#stream.closed.addEventListener("abort", () => {
+      stores.delete(this.#store);
+      noteClosed(this.#store);
     });
-    this.#flights.set(key, flight);
-    return flight;
+  }
+
+  /** The client's other caches on this topic get the message too, but perhaps after the call has returned. */
+  #dropInClient(keys: Keys): void {
+    for (const [store, topic] of openStores.get(this.#transport) ?? []) {
+      if (matches([topic], this.#topic)) store.drop(keys);
+    }
   }
 
   async #connect(): Promise<void> {
-    if (!this.#position) this.#drop(ALL);
+    if (!this.#position) this.#store.drop(ALL);
     try {
       await this.#stream.connect("/messages", new URLSearchParams({ topic: this.#topic, after: this.#position }));
     } catch (error) {
@@ -194,7 +257,7 @@ export class Cache<V> {
       this.#handleMessage(event);
     } else {
       // Behind a cut, the mesh can lose a message without a gap.
-      if (event.type === GAP || isIsolated(event)) this.#drop(ALL);
+      if (event.type === GAP || isIsolated(event)) this.#store.drop(ALL);
       handleNotice(event, connection);
     }
     this.#position = event.overlayposition;
@@ -203,26 +266,19 @@ export class Cache<V> {
   #checkRelay(event: CloudEvent, connection: Connection<CloudEvent>): void {
     const now = performance.now();
     // The next heartbeat may be an old one, from a frozen sidecar or a healed cut, and must revive nothing.
-    if (now >= this.#vouchedUntil) this.#drop(ALL);
+    if (now >= this.#vouchedUntil) this.#store.drop(ALL);
     if (isHeartbeat(event.datacontenttype) && connection.isCurrentAt(now))
       this.#vouchedUntil = now + HEARTBEAT_LIFETIME;
   }
 
   #handleMessage(event: CloudEvent): void {
     const keys = invalidatedKeys(event);
-    this.#drop(keys);
+    this.#store.drop(keys);
     if (keys === ALL && JSON.stringify(event.data) !== JSON.stringify(CLEAR)) {
       this.#transport.warn(
         `a message on ${this.#topic} has emptied the cache, because it is no array of strings: ` +
           'publish keys as in ["42"], with the content type application/json',
       );
-    }
-  }
-
-  #drop(keys: Keys): void {
-    for (const map of [this.#entries, this.#flights]) {
-      if (keys === ALL) map.clear();
-      else for (const key of keys) map.delete(key);
     }
   }
 }

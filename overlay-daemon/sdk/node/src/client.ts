@@ -91,12 +91,20 @@ export class Client {
   }
 
   /** Returns a cache of what `load` returns for a key. Messages on `topic` drop its keys. */
-  cache<V>(topic: string, load: (key: string) => V | PromiseLike<V>, options: CacheOptions = {}): Cache<V> {
+  cache<V>(topic: string, load: (key: string) => V | PromiseLike<V>, options: CacheOptions<V> = {}): Cache<V> {
     if (typeof load !== "function") {
       throw new TypeError("a cache needs a function that loads a key, as in cache(topic, load)");
     }
-    checkOptions(options, ["maxEntries", "ttl", "requireRelay"]);
+    checkOptions(options, ["maxEntries", "ttl", "loadMany", "requireRelay"]);
     return new Cache(this.#transport, topic, load, options);
+  }
+
+  /** Begins or ends an outage of a client for tests. As in a partition, writes go on. */
+  async setCurrent(isCurrent: boolean): Promise<void> {
+    if (!(this.#transport instanceof Exchange)) {
+      throw new TypeError("only a client for tests has setCurrent: create it with Client.inMemory()");
+    }
+    await this.#transport.setCurrent(isCurrent);
   }
 
   /** Flushes the client's publishers, waits up to 5 s for invalidations, and closes everything that it has opened. */

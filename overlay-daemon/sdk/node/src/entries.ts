@@ -13,6 +13,8 @@ interface Entry<V> extends Link {
 
 /** A map that evicts its least recently used entry. It has a list, since reordering a `Map` slows down with its size. */
 export class Entries<V> {
+  /** How many entries the capacity has pushed out. */
+  evictions = 0;
   readonly #capacity: number;
   readonly #entries = new Map<string, Entry<V>>();
   /** It closes the list to a ring, between the newest entry and the oldest. */
@@ -21,6 +23,10 @@ export class Entries<V> {
   constructor(capacity: number) {
     this.#capacity = capacity;
     this.clear();
+  }
+
+  get size(): number {
+    return this.#entries.size;
   }
 
   get(key: string, now: number): V | undefined {
@@ -42,7 +48,9 @@ export class Entries<V> {
     const entry = { key, value, expires, older: this.#anchor, newer: this.#anchor };
     this.#entries.set(key, entry);
     this.#append(entry);
-    if (this.#entries.size > this.#capacity) this.delete((this.#anchor.newer as Entry<V>).key);
+    if (this.#entries.size <= this.#capacity) return;
+    this.delete((this.#anchor.newer as Entry<V>).key);
+    this.evictions++;
   }
 
   delete(key: string): void {

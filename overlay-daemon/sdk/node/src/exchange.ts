@@ -3,13 +3,13 @@
 import { Connection } from "./connection.js";
 import { type Content, isJson, matches } from "./encoding.js";
 import { OverlayError } from "./error.js";
-import { GAP } from "./subscription.js";
+import { GAP, POSITION } from "./subscription.js";
 import { MAX_TIMER } from "./time.js";
 import { type Request, type Response, type StreamRequest, Transport } from "./transport.js";
 
 /** A reader that leaves so much unread loses its connection. It then gets a gap, or all values again. */
 const MAX_UNREAD = 16 << 20;
-const CURRENT = { "overlay-current": "true" };
+const OUTAGE = { current: false, reason: "partition", detail: "the test has called setCurrent(false)" };
 const NO_CONTENT: Content = { type: "", bytes: new Uint8Array() };
 
 interface Reader {
@@ -53,23 +53,37 @@ function push(connection: Connection<unknown>, event: object): void {
 }
 
 /** Resolves once the prompt readers have handled the event, so that a test need not wait for them. */
-async function broadcast(readers: Set<Reader>, name: string, event: object): Promise<void> {
+async function deliver(readers: Reader[], event: object): Promise<void> {
+  for (const reader of readers) push(reader.connection, event);
+  for (const reader of readers) if (reader.isPrompt) await reader.connection.idle();
+}
+
+function broadcast(readers: Set<Reader>, name: string, event: object): Promise<void> {
   const concerned = [...readers].filter((reader) => matches(reader.names, name));
-  for (const reader of concerned) push(reader.connection, event);
-  for (const reader of concerned) if (reader.isPrompt) await reader.connection.idle();
+  return deliver(concerned, event);
 }
 
 /** Answers the library's requests in the sidecar's formats, so that caches, watches and subscriptions run unchanged. */
 export class Exchange extends Transport {
   readonly isTokenRenewable = false;
-  readonly isImmediate = true;
   readonly #subscribers = new Set<Reader>();
   readonly #watchers = new Set<Reader>();
   readonly #values = new Map<string, Stored>();
-  readonly #state = { current: true, remembers_since: new Date().toISOString() };
+  readonly #created = new Date().toISOString();
+  #isCurrent = true;
   /** The number of the newest message, which is also its id and the position after it. */
   #messages = 0;
   #versions = 0;
+
+  get isImmediate(): boolean {
+    return this.#isCurrent;
+  }
+
+  async setCurrent(isCurrent: boolean): Promise<void> {
+    this.#isCurrent = isCurrent;
+    const subscribers = deliver([...this.#subscribers], this.#positionEvent());
+    await Promise.all([subscribers, deliver([...this.#watchers], this.#stateEvent())]);
+  }
 
   async send(request: Request): Promise<Response> {
     this.#admit(request);
@@ -90,7 +104,7 @@ export class Exchange extends Transport {
     const newest = String(this.#messages);
     const position = query.get("after") || newest;
     const source = { close: () => void readers.delete(reader) };
-    const connection = new Connection<Event>({ ...CURRENT, "overlay-position": position }, Infinity, source);
+    const connection = new Connection<Event>({ ...this.#headers, "overlay-position": position }, Infinity, source);
     const reader: Reader = { names, isPrompt: request.isPrompt, connection };
     readers.add(reader);
 
@@ -99,9 +113,13 @@ export class Exchange extends Transport {
       const changes = this.#list(names).map((each) => ({ type: "set", ...each }));
       // The values may be larger than what a reader may leave unread.
       for (const change of changes) connection.push(JSON.stringify(change), Infinity);
-      connection.push(JSON.stringify({ type: "synced", ...this.#state }), Infinity);
+      connection.push(JSON.stringify(this.#stateEvent()), Infinity);
     } else if (position !== newest) {
       push(connection, { type: GAP, data: { missed: 0 }, overlayposition: newest });
+    }
+    if (!this.#isCurrent) {
+      connection.reason = OUTAGE.reason;
+      connection.doubt = OUTAGE.detail;
     }
     return connection;
   }
@@ -109,6 +127,24 @@ export class Exchange extends Transport {
   override close(): void {
     super.close();
     for (const stored of this.#values.values()) clearTimeout(stored.expiry);
+  }
+
+  get #state(): object {
+    return { current: true, remembers_since: this.#created, ...(this.#isCurrent ? {} : OUTAGE) };
+  }
+
+  get #headers(): Record<string, string> {
+    return { "overlay-current": String(this.#isCurrent) };
+  }
+
+  /** The state as a subscription gets it. */
+  #positionEvent(): object {
+    return { type: POSITION, data: this.#state, overlayposition: String(this.#messages) };
+  }
+
+  /** The state as a watch gets it. */
+  #stateEvent(): object {
+    return { type: this.#isCurrent ? "synced" : "unsynced", ...this.#state };
   }
 
   #admit({ signal }: Request): void {
@@ -133,9 +169,9 @@ export class Exchange extends Transport {
 
   #get(key: string): Response {
     const stored = this.#values.get(key);
-    if (!stored) return { status: 404, headers: CURRENT, body: Buffer.alloc(0) };
+    if (!stored) return { status: 404, headers: this.#headers, body: Buffer.alloc(0) };
     const headers = {
-      ...CURRENT,
+      ...this.#headers,
       "overlay-version": stored.version,
       "overlay-expires": stored.expires,
       "content-type": stored.type,

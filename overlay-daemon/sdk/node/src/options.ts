@@ -9,6 +9,7 @@ export interface CallOptions {
 
 const TYPES = {
   after: "string",
+  loadMany: "function",
   maxEntries: "number",
   onChange: "function",
   requireRelay: "boolean",

@@ -38,6 +38,10 @@ function newBatch(keys: Batch["keys"]): Batch {
   return { keys, bytes: 0, calls: new Set() };
 }
 
+function keyCount({ keys }: Batch): number {
+  return keys === ALL ? 1 : keys.length;
+}
+
 function attach(call: Call, batch: Batch): void {
   call.batches.add(batch);
   batch.calls.add(call);
@@ -77,6 +81,8 @@ export class Outbox {
   #queue: Batch[] = [];
   readonly #queuedKeys = new Map<string, Batch>();
   #queuedBytes = 0;
+  /** The keys that have left the queue, and are not accepted or given up yet. */
+  #keysInFlight = 0;
   #sending?: Promise<void>;
   /** Why the keys that wait are not accepted yet, if an attempt has failed. */
   #failure?: OverlayError;
@@ -84,6 +90,10 @@ export class Outbox {
   constructor(transport: Transport, topic: string) {
     this.#transport = transport;
     this.#topic = topic;
+  }
+
+  get unsentKeys(): number {
+    return this.#queue.reduce((sum, batch) => sum + keyCount(batch), this.#keysInFlight);
   }
 
   /** Resolves once the mesh has accepted these keys, in requests that begin after this call. */
@@ -168,6 +178,7 @@ export class Outbox {
 
   #dequeue(): Batch | undefined {
     const batch = this.#queue.shift();
+    if (batch) this.#keysInFlight += keyCount(batch);
     if (!batch || batch.keys === ALL) return batch;
     for (const key of batch.keys) this.#queuedKeys.delete(key);
     this.#queuedBytes -= batch.bytes;
@@ -184,6 +195,7 @@ export class Outbox {
   async #deliver(batch: Batch): Promise<void> {
     const error = await this.#publish(batch.keys);
     this.#failure = undefined;
+    this.#keysInFlight -= keyCount(batch);
     if (!error) return replace(batch, []);
     if (error.status === 413 && batch.keys !== ALL) return this.#split(batch, batch.keys);
     if (this.#transport.closed.aborted) return fail(batch, error);
@@ -203,6 +215,7 @@ export class Outbox {
     const middle = keys.length >> 1;
     const halves = [newBatch(keys.slice(0, middle)), newBatch(keys.slice(middle))];
     replace(batch, halves);
+    this.#keysInFlight += keys.length;
     for (const half of halves) await this.#deliver(half);
   }
 

@@ -9,7 +9,7 @@ import { Stream } from "./stream.js";
 import type { Transport } from "./transport.js";
 
 export const GAP = "io.rustyonions.overlay.gap";
-const POSITION = "io.rustyonions.overlay.position";
+export const POSITION = "io.rustyonions.overlay.position";
 /** Repeats are recognised among so many messages. */
 const MAX_SEEN = 10_000;
 

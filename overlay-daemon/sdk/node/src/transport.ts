@@ -37,7 +37,7 @@ export abstract class Transport {
   /** What must be closed with the client. */
   readonly parts = new Set<{ close(): unknown }>();
   abstract readonly isTokenRenewable: boolean;
-  /** Whether a stream has its events from the moment at which it asks for them. */
+  /** Whether a stream is current, and has its events, from the moment at which it asks for them. */
   abstract readonly isImmediate: boolean;
   readonly #closed = new AbortController();
   readonly #warned = new Map<string, number>();

@@ -94,10 +94,10 @@ func caches(client *overlay.Client) {
 	until(func() bool { return must(there.Get(ctx, "tea")) == 4 })
 
 	there.Close()
-	expected := there.Stats()
+	expected := reads(there.Stats())
 	expected.Bypassed++
 	must(there.Get(ctx, "tea"))
-	equal(there.Stats(), expected)
+	equal(reads(there.Stats()), expected)
 	brief, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
 	defer cancel()
 	var failure *overlay.Error
@@ -117,10 +117,15 @@ func inMemory() {
 	price = 5
 	check(here.Invalidate(ctx, "tea"))
 	equal(must(there.Get(ctx, "tea")), 5)
-	equal(there.Stats(), overlay.CacheStats{Hits: 1, Misses: 2})
+	equal(reads(there.Stats()), overlay.CacheStats{Hits: 1, Misses: 2})
 	must(client.Set(ctx, "flag", true, 0))
 	equal(must(client.Get(ctx, "flag")).Value != nil, true)
 	equal(must(other.Get(ctx, "flag")).Value, nil)
 	check(client.Close())
 	check(other.Close())
+}
+
+// The upgrade to 0.12 asks for this where whole stats are compared.
+func reads(stats overlay.CacheStats) overlay.CacheStats {
+	return overlay.CacheStats{Hits: stats.Hits, Misses: stats.Misses, Bypassed: stats.Bypassed}
 }

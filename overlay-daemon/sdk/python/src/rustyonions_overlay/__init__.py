@@ -3,9 +3,8 @@
 The manual is overlay-daemon/docs/libraries.md.
 """
 
-from ._cache import AsyncCache, Cache
+from ._cache import AsyncCache, Cache, CacheStats
 from ._client import AsyncClient, Client
-from ._entries import CacheStats
 from ._publisher import AsyncPublisher, Publisher
 from ._sidecar import OverlayError
 from ._subscription import AsyncSubscription, Gap, Message, Subscription

@@ -2,23 +2,64 @@
 
 import inspect
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import asdict, dataclass, field
 from enum import Enum
+from os import getpid
 from typing import Generic, TypeVar
 
 from ._encoding import check_seconds, plain
-from ._entries import CacheStats, Entries, Entry, Load
+from ._entries import Entries
 from ._outbox import Outbox
 from ._process import PerProcess
 from ._sidecar import TIMEOUT, Sidecar
 from ._waiting import Sleeps, Wake, block, suspend
+from ._watch import matches
 
+T = TypeVar("T")
 V = TypeVar("V")
 
 # It limits the harm of an invalidation that never comes.
 DEFAULT_TTL = 3600.0
 
 _ASYNC_LOADER = "the loader is asynchronous: use the cache of an AsyncClient"
+
+
+@dataclass(frozen=True, slots=True)
+class CacheStats:
+    """What a cache has done in this process. Each key of a read counts once under one of the first three.
+
+    Comparisons look only at those three.
+    """
+
+    hits: int
+    # A miss may have shared another caller's load.
+    misses: int
+    # The cache was not current, or was read from within another cache's loader.
+    bypassed: int
+    # How many it has now.
+    entries: int = field(default=0, compare=False)
+    # The entries that `max_entries` has pushed out.
+    evictions: int = field(default=0, compare=False)
+    # The calls of either loader.
+    loads: int = field(default=0, compare=False)
+    # How often it was emptied while it had entries.
+    flushes: int = field(default=0, compare=False)
+    # The invalidated keys that the mesh has yet to accept. A `clear` counts as one.
+    unsent_keys: int = field(default=0, compare=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    max_entries: int
+    ttl: float | None
+    require_relay: bool
+
+    def __post_init__(self) -> None:
+        if self.ttl is not None:
+            check_seconds(self.ttl)
+        if self.max_entries < 1 or (self.ttl is not None and self.ttl <= 0):
+            raise ValueError("max_entries and ttl must be positive: for entries without an end, pass ttl=None")
 
 
 def _checked_key(key: str, advice: str = "") -> str:
@@ -28,24 +69,55 @@ def _checked_key(key: str, advice: str = "") -> str:
     return plain(key)
 
 
+def _by_name(keys: Iterable[str]) -> dict[str, str]:
+    """Returns each key once, under its plain string. Loaders get a key as the caller has passed it."""
+    if isinstance(keys, str):
+        raise TypeError("get_many takes a list of keys: for one key, call get")
+    return {_checked_key(key): key for key in keys}
+
+
+def _checked_values(values: Mapping[str, V]) -> dict[str, V]:
+    if not isinstance(values, Mapping):
+        raise TypeError("load_many must return a dict from each key to its value")
+    # With the numbers of a database, each key would seem to be absent.
+    return {_checked_key(key, ": convert those that load_many returns"): value for key, value in values.items()}
+
+
+def _synchronous(result: T) -> T:
+    # A lambda can hide an asynchronous function.
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError(_ASYNC_LOADER)
+    return result
+
+
+def _asynchronous(result: Awaitable[T]) -> Awaitable[T]:
+    if not inspect.isawaitable(result):
+        raise TypeError("the cache of an AsyncClient needs an asynchronous loader: define it with async def")
+    return result
+
+
+def _hits(entries: Entries[V], names: Iterable[str]) -> dict[str, V]:
+    return {name: entry.value for name in names if (entry := entries.hit(name))}
+
+
 class _BaseCache(Generic[V]):
-    def __init__(
-        self, sidecar: Sidecar, topic: str, load: object, max_entries: int, ttl: float | None, require_relay: bool
-    ) -> None:
+    def __init__(self, sidecar: Sidecar, topic: str, load: object, load_many: object, settings: Settings) -> None:
         if not callable(load):
             raise TypeError("a cache needs a function that loads a key, as in cache(topic, load)")
+        if load_many is not None and not callable(load_many):
+            raise TypeError("load_many must be a function that loads a list of keys")
         if isinstance(topic, str):
             topic = plain(topic)
         if isinstance(topic, Enum):
             raise TypeError("the topic of a cache is a string: pass the member's value")
-        if ttl is not None:
-            check_seconds(ttl)
-        if max_entries < 1 or (ttl is not None and ttl <= 0):
-            raise ValueError("max_entries and ttl must be positive: for entries without an end, pass ttl=None")
+        self._sidecar = sidecar
+        self._topic = topic
         self._is_closed = False
 
         def new_entries() -> Entries[V]:
-            entries = Entries[V](sidecar, topic, max_entries, ttl or math.inf, require_relay=require_relay)
+            ttl = settings.ttl or math.inf
+            entries = Entries[V](sidecar, topic, settings.max_entries, ttl, require_relay=settings.require_relay)
             if self._is_closed:
                 entries.close()
             return entries
@@ -55,7 +127,7 @@ class _BaseCache(Generic[V]):
 
     @property
     def current(self) -> bool:
-        """Whether the cache is in use. While it is not, each `get` calls the loader."""
+        """Whether the cache is in use. While it is not, reads go to the loader."""
         entries = self._entries.get()
         entries.start()
         return entries.current
@@ -69,15 +141,22 @@ class _BaseCache(Generic[V]):
 
     @property
     def stats(self) -> CacheStats:
-        """The numbers of hits, misses and bypassed reads so far. A forked process counts from 0."""
-        return self._entries.get().stats
+        """A snapshot of the counts. A forked process counts from 0."""
+        store = self._entries.get().store
+        return CacheStats(
+            hits=store.hits.value,
+            entries=len(store.entries),
+            flushes=store.flushes.value,
+            unsent_keys=self._outbox.get().unsent_keys,
+            **asdict(store.counts),
+        )
 
     def close(self) -> None:
-        """Ends the subscription. From then on, each `get` calls the loader. Invalidations are still sent."""
+        """Ends the subscription. From then on, reads go to the loader. Invalidations are still sent."""
         self._is_closed = True
         entries = self._entries.get()
         entries.close()
-        entries.drop(None)
+        entries.store.drop(None)
 
     def _until_current(self, wake: Wake, timeout: float) -> Sleeps[None]:
         return self._entries.get().until_current("cache", wake, timeout)
@@ -86,7 +165,10 @@ class _BaseCache(Generic[V]):
         """None stands for all keys."""
         if keys is not None:
             keys = [_checked_key(key, ": pass several as separate arguments, as in invalidate(*keys)") for key in keys]
-        self._entries.get().drop(keys)
+        # The client's other caches on this topic get the message too, but perhaps after this call has returned.
+        for part in self._sidecar.parts():
+            if isinstance(part, Entries) and matches(self._topic, [part.topic]):
+                part.store.drop(keys)
         return self._outbox.get().send(keys, wake, timeout)
 
 
@@ -98,35 +180,47 @@ class Cache(_BaseCache[V]):
         sidecar: Sidecar,
         topic: str,
         load: Callable[[str], V],
-        max_entries: int,
-        ttl: float | None,
-        require_relay: bool,
+        load_many: Callable[[list[str]], Mapping[str, V]] | None,
+        settings: Settings,
     ) -> None:
-        if inspect.iscoroutinefunction(load):
+        if inspect.iscoroutinefunction(load) or inspect.iscoroutinefunction(load_many):
             raise TypeError(_ASYNC_LOADER)
-        super().__init__(sidecar, topic, load, max_entries, ttl, require_relay)
+        super().__init__(sidecar, topic, load, load_many, settings)
         self._load = load
+        self._load_many = load_many
 
     def get(self, key: str) -> V:
         """Returns the cached value, or else the loader's. Callers that miss the same key share one load."""
-        entries = self._entries.get()
+        entries = self._entries.by_pid[getpid()]
         name = key if type(key) is str else _checked_key(key)
         entry = entries.hit(name)
         return self._miss(entries, name, key) if entry is None else entry.value
 
+    def get_many(self, keys: Iterable[str]) -> dict[str, V]:
+        """Does what `get` does for each key, with one call of `load_many` for those that it must load itself.
+
+        A key that `load_many` leaves out is not in the result. Without `load_many`, it gets one key after the other.
+        """
+        asked = _by_name(keys)
+        if self._load_many is None:
+            return {key: self.get(key) for key in asked.values()}
+        entries = self._entries.get()
+        found = _hits(entries, asked)
+        with entries.read([name for name in asked if name not in found]) as read:
+            while not read.is_done and (names := block(read.until_turn)):
+                with read.loading():
+                    values = _checked_values(_synchronous(self._load_many([asked[name] for name in names])))
+                read.settle(values)
+        found |= read.found
+        return {key: found[name] for name, key in asked.items() if name in found}
+
     def _miss(self, entries: Entries[V], name: str, key: str) -> V:
-        outcome: Entry[V] | Load[V] | None = entries.bypass(name)
-        if outcome is None:
-            outcome = block(lambda wake: entries.share(name, wake))
-        if isinstance(outcome, Entry):
-            return outcome.value
-        with entries.loading(outcome):
-            value = self._load(key)
-            # A lambda can hide an asynchronous function.
-            if inspect.iscoroutine(value):
-                value.close()
-                raise TypeError(_ASYNC_LOADER)
-            return entries.succeed(outcome, value)
+        with entries.read([name]) as read:
+            if block(read.until_turn):
+                with read.loading():
+                    value = _synchronous(self._load(key))
+                read.settle({name: value})
+        return read.found[name]
 
     def invalidate(self, *keys: str, timeout: float = TIMEOUT) -> None:
         """Drops the keys here at once, and publishes them for all other replicas. Change the database first.
@@ -152,31 +246,45 @@ class AsyncCache(_BaseCache[V]):
         sidecar: Sidecar,
         topic: str,
         load: Callable[[str], Awaitable[V]],
-        max_entries: int,
-        ttl: float | None,
-        require_relay: bool,
+        load_many: Callable[[list[str]], Awaitable[Mapping[str, V]]] | None,
+        settings: Settings,
     ) -> None:
-        super().__init__(sidecar, topic, load, max_entries, ttl, require_relay)
+        super().__init__(sidecar, topic, load, load_many, settings)
         self._load = load
+        self._load_many = load_many
 
     async def get(self, key: str) -> V:
         """Returns the cached value, or else the loader's. Callers that miss the same key share one load."""
-        entries = self._entries.get()
+        entries = self._entries.by_pid[getpid()]
         name = key if type(key) is str else _checked_key(key)
         entry = entries.hit(name)
         return await self._miss(entries, name, key) if entry is None else entry.value
 
+    async def get_many(self, keys: Iterable[str]) -> dict[str, V]:
+        """Does what `get` does for each key, with one call of `load_many` for those that it must load itself.
+
+        A key that `load_many` leaves out is not in the result. Without `load_many`, it gets one key after the other.
+        """
+        asked = _by_name(keys)
+        if self._load_many is None:
+            return {key: await self.get(key) for key in asked.values()}
+        entries = self._entries.get()
+        found = _hits(entries, asked)
+        with entries.read([name for name in asked if name not in found]) as read:
+            while not read.is_done and (names := await suspend(read.until_turn)):
+                with read.loading():
+                    values = _checked_values(await _asynchronous(self._load_many([asked[name] for name in names])))
+                read.settle(values)
+        found |= read.found
+        return {key: found[name] for name, key in asked.items() if name in found}
+
     async def _miss(self, entries: Entries[V], name: str, key: str) -> V:
-        outcome: Entry[V] | Load[V] | None = entries.bypass(name)
-        if outcome is None:
-            outcome = await suspend(lambda wake: entries.share(name, wake))
-        if isinstance(outcome, Entry):
-            return outcome.value
-        with entries.loading(outcome):
-            loading = self._load(key)
-            if not inspect.isawaitable(loading):
-                raise TypeError("the cache of an AsyncClient needs an asynchronous loader: define it with async def")
-            return entries.succeed(outcome, await loading)
+        with entries.read([name]) as read:
+            if await suspend(read.until_turn):
+                with read.loading():
+                    value = await _asynchronous(self._load(key))
+                read.settle({name: value})
+        return read.found[name]
 
     async def invalidate(self, *keys: str, timeout: float = TIMEOUT) -> None:
         """Drops the keys here at once, and publishes them for all other replicas. Change the database first.

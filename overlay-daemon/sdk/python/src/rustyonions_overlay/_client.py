@@ -2,12 +2,12 @@
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, ExitStack
 from typing import TypeVar
 
 from . import _values
-from ._cache import DEFAULT_TTL, AsyncCache, Cache
+from ._cache import DEFAULT_TTL, AsyncCache, Cache, Settings
 from ._encoding import encode, message_headers
 from ._memory import InMemorySidecar
 from ._outbox import Outbox, flush
@@ -23,6 +23,9 @@ from ._watch import AsyncWatch, Watch
 V = TypeVar("V")
 C = TypeVar("C", bound="_BaseClient")
 
+LoadMany = Callable[[list[str]], Mapping[str, V]]
+AsyncLoadMany = Callable[[list[str]], Awaitable[Mapping[str, V]]]
+
 
 class _BaseClient:
     def __init__(
@@ -37,6 +40,11 @@ class _BaseClient:
         client = cls.__new__(cls)
         client._sidecar = InMemorySidecar()
         return client
+
+    def _set_current(self, is_current: bool) -> None:
+        if not isinstance(self._sidecar, InMemorySidecar):
+            raise TypeError("only a client for tests has set_current: create it with in_memory()")
+        self._sidecar.set_current(is_current)
 
     def _flush_invalidations(self, wake: Wake) -> Sleeps[None]:
         return flush([part for part in self._sidecar.parts() if isinstance(part, Outbox)], wake)
@@ -100,6 +108,7 @@ class Client(_BaseClient):
         topic: str,
         load: Callable[[str], V],
         *,
+        load_many: LoadMany[V] | None = None,
         max_entries: int = 10_000,
         ttl: float | None = DEFAULT_TTL,
         require_relay: bool = False,
@@ -107,9 +116,13 @@ class Client(_BaseClient):
         """Returns a cache of what `load` returns for a key. Messages on `topic` drop its keys.
 
         An entry lasts for `ttl` seconds, or without end if that is None. With `require_relay`, the cache is current
-        only while a relay vouches that it has passed on every change of the database.
+        only while a relay vouches that it has passed on every change of the database. `load_many` serves `get_many`.
         """
-        return Cache(self._sidecar, topic, load, max_entries, ttl, require_relay)
+        return Cache(self._sidecar, topic, load, load_many, Settings(max_entries, ttl, require_relay))
+
+    def set_current(self, is_current: bool) -> None:
+        """Begins or ends an outage of a client for tests. As in a partition, writes go on."""
+        self._set_current(is_current)
 
     def close(self) -> None:
         """Waits up to 5 s for unsent invalidations, flushes the publishers, and closes all that is open."""
@@ -184,6 +197,7 @@ class AsyncClient(_BaseClient):
         topic: str,
         load: Callable[[str], Awaitable[V]],
         *,
+        load_many: AsyncLoadMany[V] | None = None,
         max_entries: int = 10_000,
         ttl: float | None = DEFAULT_TTL,
         require_relay: bool = False,
@@ -191,9 +205,13 @@ class AsyncClient(_BaseClient):
         """Returns a cache of what `load` returns for a key. Messages on `topic` drop its keys.
 
         An entry lasts for `ttl` seconds, or without end if that is None. With `require_relay`, the cache is current
-        only while a relay vouches that it has passed on every change of the database.
+        only while a relay vouches that it has passed on every change of the database. `load_many` serves `get_many`.
         """
-        return AsyncCache(self._sidecar, topic, load, max_entries, ttl, require_relay)
+        return AsyncCache(self._sidecar, topic, load, load_many, Settings(max_entries, ttl, require_relay))
+
+    async def set_current(self, is_current: bool) -> None:
+        """Begins or ends an outage of a client for tests. As in a partition, writes go on."""
+        self._set_current(is_current)
 
     async def close(self) -> None:
         """Waits up to 5 s for unsent invalidations, flushes the publishers, and closes all that is open."""

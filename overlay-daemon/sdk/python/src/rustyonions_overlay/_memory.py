@@ -27,6 +27,8 @@ from ._watch import matches
 # A reader that leaves more unread loses its connection. A subscription then gets a gap, and a watch starts anew.
 _MAX_UNREAD_BYTES = 16 << 20
 
+_OUTAGE = {"reason": "partition", "detail": "the test has called set_current(False)"}
+
 Query = dict[str, list[str]]
 
 
@@ -132,7 +134,31 @@ class _Exchange:
         self._versions = 0
         self._id = uuid.uuid4().hex
         self._messages = 0
-        self._state = {"current": True, "complete": True, "remembers_since": _time_in(0)}
+        self._began = _time_in(0)
+        self._is_current = True
+
+    @property
+    def _state(self) -> Event:
+        state = {"current": self._is_current, "complete": True, "remembers_since": self._began}
+        return state if self._is_current else state | _OUTAGE
+
+    @property
+    def _headers(self) -> dict[str, str]:
+        return {"Overlay-Current": json.dumps(self._is_current)}
+
+    def _state_line(self, stream: _Stream) -> str:
+        if stream.is_watch:
+            return json.dumps({"type": "synced" if self._is_current else "unsynced"} | self._state)
+        return json.dumps({"type": POSITION, "data": self._state, "overlayposition": self._position()})
+
+    def set_current(self, is_current: bool) -> None:
+        with self._lock:
+            self._is_current = is_current
+            streams = list(self._streams)
+            for stream in streams:
+                stream.add(self._state_line(stream))
+        for stream in streams:
+            stream.wait_until_handled()
 
     def answer(self, request: Request) -> Response:
         path, query = _parse(request)
@@ -170,10 +196,11 @@ class _Exchange:
     def _subscribe(self, request: Request, query: Query) -> _Stream:
         position = self._position()
         after = query.get("after", [position])[0]
-        stream = _Stream(query.get("topic", []), {"Overlay-Current": "true", "Overlay-Position": after}, request, None)
+        stream = _Stream(query.get("topic", []), self._headers | {"Overlay-Position": after}, request, None)
+        stream.reason = self._state.get("reason")
         if after != position:
             stream.add(json.dumps({"type": GAP, "data": {"missed": 0}, "overlayposition": position}))
-        stream.add(json.dumps({"type": POSITION, "data": {"current": True}, "overlayposition": position}))
+        stream.add(self._state_line(stream))
         return stream
 
     def _publish(self, topic: str, request: Request) -> Response:
@@ -211,7 +238,7 @@ class _Exchange:
         stream = _Stream(query.get("key", []), {}, request, self._expire_values)
         for members in self._matching(stream.names):
             stream.add(json.dumps({"type": "set"} | members), is_initial=True)
-        stream.add(json.dumps({"type": "synced"} | self._state), is_initial=True)
+        stream.add(self._state_line(stream), is_initial=True)
         return stream
 
     def _list(self, names: list[str]) -> Response:
@@ -220,8 +247,8 @@ class _Exchange:
     def _get(self, key: str) -> Response:
         value = self._values.get(key)
         if value is None:
-            return Response(404, headers={"Overlay-Current": "true"})
-        headers = {"Overlay-Current": "true", "Overlay-Version": value.version, "Content-Type": value.content_type}
+            return Response(404, headers=self._headers)
+        headers = self._headers | {"Overlay-Version": value.version, "Content-Type": value.content_type}
         headers["Overlay-Expires"] = value.expires_text
         return Response(200, headers=headers, content=value.content)
 
@@ -269,6 +296,9 @@ class InMemorySidecar(Sidecar):
         if self.is_closed:
             raise OverlayError("the client is closed")
         return self._exchange.get()
+
+    def set_current(self, is_current: bool) -> None:
+        self._exchange.get().set_current(bool(is_current))
 
     def send(self, request: Request) -> Response:
         return self._open_exchange().answer(request)

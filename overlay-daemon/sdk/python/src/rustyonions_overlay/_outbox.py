@@ -105,6 +105,11 @@ class Outbox:
                 for message in self._messages():
                     message.calls.discard(call)
 
+    @property
+    def unsent_keys(self) -> int:
+        with self._lock:
+            return sum(1 if message.is_clear else len(message.keys) for message in self._messages())
+
     def until_empty(self, wake: Wake, deadline: float) -> Sleeps[None]:
         self._flushes.add(wake)
         try:

@@ -1,0 +1,37 @@
+"""The loaders that the present thread or task is within."""
+
+import contextlib
+from collections.abc import Container, Iterator
+from contextvars import ContextVar
+from dataclasses import dataclass
+
+
+@dataclass(eq=False, slots=True)
+class Loader:
+    """One call of a loader."""
+
+    store: object
+    keys: Container[str]
+    # Its result must be as fresh as the database, because a caller has bypassed the cache.
+    is_bypass: bool
+    # A task that the loader starts inherits its context, and may outlive it.
+    is_running: bool = True
+
+
+enclosing: ContextVar[tuple[Loader, ...]] = ContextVar("rustyonions_overlay.enclosing", default=())
+
+
+def running_loaders() -> tuple[Loader, ...]:
+    loaders = enclosing.get()
+    return loaders and tuple(loader for loader in loaders if loader.is_running)
+
+
+@contextlib.contextmanager
+def within(loader: Loader) -> Iterator[None]:
+    try:
+        enclosing.set((*running_loaders(), loader))
+        yield
+    finally:
+        loader.is_running = False
+        # The garbage collector may end an abandoned task's load in any context, so this restores no saved value.
+        enclosing.set(running_loaders())

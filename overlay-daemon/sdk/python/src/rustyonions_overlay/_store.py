@@ -1,0 +1,163 @@
+"""The entries of a cache, and the flights that fill them."""
+
+import contextlib
+import threading
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+from ._atomic import Counter, atomic_ordered_dict
+from ._flight import Entry, Flight, Load, Waiter
+from ._nesting import running_loaders
+
+V = TypeVar("V")
+
+
+@dataclass(slots=True)
+class Counts:
+    """The counts that change under the lock. `CacheStats` describes them."""
+
+    misses: int = 0
+    bypassed: int = 0
+    evictions: int = 0
+    loads: int = 0
+
+
+class Store(Generic[V]):
+    """When it is full, it evicts the least recently used entry.
+
+    Callers share a load through its key's flight. An invalidation detaches the flight: nobody joins it any more, and
+    its result is not kept. Hits and `drop` take no lock, and rely on each operation of a dict being atomic. The methods
+    for flights need `lock`.
+    """
+
+    def __init__(self, max_entries: int, ttl: float, is_current: Callable[[], bool]) -> None:
+        self.is_current = is_current
+        self.entries: OrderedDict[str, Entry[V]] = atomic_ordered_dict()
+        self.counts = Counts()
+        self.hits = Counter()
+        self.flushes = Counter()
+        # Orders the misses. It is never held during a load. It is reentrant, because the garbage collector may end an
+        # abandoned task's load in a thread that holds it.
+        self.lock = threading.RLock()
+        self._max_entries = max_entries
+        self._ttl = ttl
+        self._flights: dict[str, Flight[V]] = {}
+        # The newest flight of each key that bypasses the cache, until it is over.
+        self._bypasses: dict[str, Flight[V]] = {}
+        # A token for each `drop` that is among its keys.
+        self._drops: set[object] = set()
+
+    def drop(self, keys: Sequence[str] | None) -> None:
+        """None stands for all keys. `_keep` relies on the flight going before the entry."""
+        token = object()
+        try:
+            self._drops.add(token)
+            if keys is None:
+                if self.entries:
+                    self.flushes.increment()
+                # Unlike `clear`, this is atomic even if values have finalizers.
+                self._flights = {}
+                self.entries = atomic_ordered_dict()
+            for key in keys or ():
+                self._drop_key(key)
+        finally:
+            self._drops.discard(token)
+
+    def _drop_key(self, key: str) -> None:
+        self._flights.pop(key, None)
+        self.entries.pop(key, None)
+
+    def needs_fresh_load(self) -> bool:
+        """Whether the caller is a loader whose result could outlast the invalidation of what it reads here.
+
+        Two caches get their invalidations in any order. So do two keys of one invalidation, while it is handled.
+        """
+        return any(loader.store is not self or loader.is_bypass or self._drops for loader in running_loaders())
+
+    def find(self, key: str, asked: float, *, is_fresh: bool) -> Entry[V] | Flight[V]:
+        """Returns the key's entry, or the flight that a call from the time `asked` joins."""
+        if not self.is_current():
+            return self._bypass_for(key)
+        if is_fresh:
+            self._drop_key(key)
+        entry = self.entries.get(key)
+        if entry and asked < entry.expires:
+            return entry
+        if flight := self._flights.get(key):
+            return flight
+        flight = self._flights[key] = Flight(key)
+        # The follower takes no lock, so it may have emptied the cache for a doubt since the check above.
+        if self.is_current():
+            return flight
+        self._drop_key(key)
+        return self._bypass_for(key)
+
+    def _bypass_for(self, key: str) -> Flight[V]:
+        """Without invalidations, only a load that begins after a call is fresh enough for it."""
+        newest = self._bypasses.get(key)
+        if newest and not newest.has_begun:
+            return newest
+        flight = self._bypasses[key] = Flight(key, is_bypass=True)
+        if newest:
+            flight.hold_behind(newest)
+        return flight
+
+    def begin(self, flight: Flight[V]) -> Load[V] | None:
+        """Returns None if the flight is detached."""
+        if flight.is_bypass:
+            # This load may see a newer value, and the cache must not go back to an older one afterwards.
+            self._drop_key(flight.key)
+        elif self._flights.get(flight.key) is not flight:
+            return None
+        return flight.begin()
+
+    def succeed(self, load: Load[V], value: V) -> V:
+        """Returns the value for the load's caller. `end` must follow."""
+        flight = load.flight
+        if flight.is_bypass:
+            self._drop_key(flight.key)
+        if first := flight.first_success:
+            # This value may be newer than the one that later callers get.
+            return first.value if first.began < load.began < first.expires else value
+        success = Entry(value, load.began, load.began + self._ttl)
+        self._keep(flight, success)
+        flight.share(success)
+        return value
+
+    def _keep(self, flight: Flight[V], success: Entry[V]) -> None:
+        key = flight.key
+        if self._flights.get(key) is not flight:
+            return
+        # An invalidation may come at any point. So the entry is inserted as expired, and becomes valid only if the
+        # flight is still attached then. In that case, an invalidation has yet to remove the entry, and will find it.
+        entry = Entry(success.value, success.began, expires=0.0)
+        entries = self.entries
+        entries.pop(key, None)
+        entries[key] = entry
+        if self._flights.pop(key, None) is flight:
+            entry.expires = success.expires
+        if len(entries) > self._max_entries:
+            with contextlib.suppress(KeyError):
+                entries.popitem(last=False)
+                self.counts.evictions += 1
+
+    def end(self, load: Load[V], *, has_failed: bool) -> None:
+        load.flight.end(load, has_failed=has_failed)
+        self._forget_if_over(load.flight)
+
+    def leave(self, waiter: Waiter[V]) -> None:
+        waiter.flight.leave(waiter)
+        self._forget_if_over(waiter.flight)
+
+    def _forget_if_over(self, flight: Flight[V]) -> None:
+        if not flight.is_over:
+            return
+        flights = self._bypasses if flight.is_bypass else self._flights
+        if flights.get(flight.key) is flight:
+            flights.pop(flight.key, None)
+        if successor := flight.successor:
+            flight.successor = None
+            successor.stop_holding()
+            self._forget_if_over(successor)

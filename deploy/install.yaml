@@ -6559,13 +6559,14 @@ spec:
           type: RuntimeDefault
       containers:
         - name: overlay-operator
-          image: "ghcr.io/rustyonions/overlay-operator:0.12.0"
+          # This project has published no images. Set image.repository and daemonImage.repository to images that you have built.
+          image: "registry.invalid/rustyonions/overlay-operator:0.12.0"
           imagePullPolicy: IfNotPresent
           command: [overlay-operator]
           args:
             - run
             - "--admin-addr=[::]:8080"
-            - "--daemon-image=ghcr.io/rustyonions/overlay-daemon:0.12.0"
+            - "--daemon-image=registry.invalid/rustyonions/overlay-daemon:0.12.0"
             - "--trust-domain=overlay.local"
             - "--log-level=info"
             - "--log-format=json"

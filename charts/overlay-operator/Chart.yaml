@@ -8,4 +8,4 @@ kubeVersion: ">=1.29.0-0"
 keywords: [mesh, gossip, pubsub, post-quantum, operator, feature-flags, configmap, reload, canary]
 annotations:
   artifacthub.io/license: MIT OR Apache-2.0
-  overlay.rustyonions.io/unpublished-registry: ghcr.io/rustyonions
+  overlay.rustyonions.io/unpublished-registry: registry.invalid/rustyonions

@@ -10,7 +10,7 @@ namespaces: []
 # The operator's image. Without tag and digest, the tag is the chart's appVersion. A tag may end with
 # `@sha256:…`, as Renovate pins it. A digest overrides the tag.
 image:
-  repository: ghcr.io/rustyonions/overlay-operator
+  repository: registry.invalid/rustyonions/overlay-operator
   tag: ""
   digest: ""
   pullPolicy: IfNotPresent
@@ -18,7 +18,7 @@ image:
 # The daemons' image, for OverlayNodes that do not set spec.image. A change restarts the pods of these
 # OverlayNodes, one at a time.
 daemonImage:
-  repository: ghcr.io/rustyonions/overlay-daemon
+  repository: registry.invalid/rustyonions/overlay-daemon
   tag: ""
   digest: ""
   # For OverlayNodes that do not set spec.image.pullPolicy. If it is empty, the kubelet decides.

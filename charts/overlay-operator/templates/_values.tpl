@@ -44,6 +44,23 @@ they are a name or a label. Helm removes a null only where values.yaml has a def
 {{- end -}}
 {{- end -}}
 
+{{- /* Says which images the user has to name, if any. deploy/registry removes the annotation for the first release. */ -}}
+{{- define "overlay-operator.unpublishedImages" -}}
+{{- with $registry := get (.Chart.Annotations | default dict | toJson | fromJson) "overlay.rustyonions.io/unpublished-registry" }}
+  {{- $defaults := list }}
+  {{- range $name := list "image" "daemonImage" }}
+    {{- $repository := (get $.Values $name).repository }}
+    {{- /* `helm upgrade --reuse-values` keeps the defaults of 0.11. */}}
+    {{- if or (hasPrefix (print $registry "/") $repository) (hasPrefix "ghcr.io/rustyonions/" $repository) }}
+      {{- $defaults = append $defaults (print $name ".repository") }}
+    {{- end }}
+  {{- end }}
+  {{- with $defaults -}}
+This project has published no images. Set {{ join " and " . }} to images that you have built.
+  {{- end }}
+{{- end }}
+{{- end -}}
+
 {{- /* Of the operator's container, and that of the test. */ -}}
 {{- define "overlay-operator.resources" -}}
 {{- $resources := dict -}}

@@ -51,6 +51,9 @@ spec:
           type: RuntimeDefault
       containers:
         - name: overlay-operator
+          {{- with include "overlay-operator.unpublishedImages" . }}
+          # {{ . }}
+          {{- end }}
           image: {{ quote $image }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [overlay-operator]

@@ -61,6 +61,7 @@ const CASES: &[Case<World>] = &[
     ("deploy_up_suits_laptops", deploy::up::it_suits_laptops),
     ("deploy_registry_one_command_sets_it", deploy::registry::one_command_sets_it_and_a_release_needs_that),
     ("deploy_the_notes_warn_of_unpublished_images", deploy::registry::the_notes_warn_of_unpublished_images),
+    ("deploy_unpublished_images_cannot_be_pulled", deploy::registry::unpublished_images_cannot_be_pulled),
     ("deploy_the_manual_pulls_no_unpublished_image", deploy::registry::the_manual_pulls_no_unpublished_image),
     ("chart_a_parent_chart_can_contain_it", chart::a_parent_chart_can_contain_it),
     ("chart_roles_grant_only_what_is_needed", chart::roles_grant_only_what_is_needed),

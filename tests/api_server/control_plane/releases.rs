@@ -21,7 +21,10 @@ pub(crate) fn their_values_render_the_same_chart(world: &World) -> Result<()> {
     ensure!(
         Command::new("cp").arg("-r").arg(repository().join("charts/overlay-operator")).arg(&chart).status()?.success()
     );
-    let render = |version| helm(&world.plane, &["template", "o", &chart.to_string_lossy(), "--kube-version", version]);
+    // Each release keeps the registry that it has named.
+    let images = "--set=image.repository=r/o,daemonImage.repository=r/d";
+    let render =
+        |version| helm(&world.plane, &["template", "o", &chart.to_string_lossy(), images, "--kube-version", version]);
     let today = render("1.37.0")?;
     ensure!(today.contains("kind: MutatingAdmissionPolicy\n") && !render("1.35.0")?.contains("kind: MutatingAdm"));
     for values in recorded("values.yaml")? {

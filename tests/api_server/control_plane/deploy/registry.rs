@@ -69,6 +69,7 @@ pub(crate) fn one_command_sets_it_and_a_release_needs_that(world: &World) -> Res
     // A name of another length could break the formatting of Rust.
     assert_eq!(run("git diff --name-only -- tests/fixtures '*.rs'; git diff --summary")?, "");
     ensure!(!notes(world, clone.path(), "replicas=1")?.contains(WARNING));
+    ensure!(!fs::read_to_string(clone.path().join("deploy/install.yaml"))?.contains(WARNING));
     refuse(&format!("deploy/registry check {old}"), &format!("the checkout names {NEW}"))?;
 
     run("deploy/package version && sed -i 's|/overlay-daemon:|&1|' deploy/examples/model/app.yaml")?;
@@ -80,15 +81,39 @@ pub(crate) fn one_command_sets_it_and_a_release_needs_that(world: &World) -> Res
 
 pub(crate) fn the_notes_warn_of_unpublished_images(world: &World) -> Result<()> {
     let is_unpublished = is_unpublished()?;
+    let released = fs::read_to_string(repository().join("tests/fixtures/releases/0.11.0/values.yaml"))?;
+    let released = released.lines().find_map(|line| line.strip_prefix("  repository: ")).context("no repository")?;
+    let reused = format!("image.repository={released},daemonImage.repository=r/d");
     for (values, named) in [
+        (reused.as_str(), "Set image.repository to"),
         ("replicas=1", "Set image.repository and daemonImage.repository to"),
         ("image.repository=r/o", "Set daemonImage.repository to"),
         ("daemonImage.repository=r/d", "Set image.repository to"),
     ] {
         let notes = notes(world, repository(), values)?;
         ensure!((notes.contains(WARNING) && notes.contains(named)) == is_unpublished, "{values}: {notes}");
+        // Argo CD and `helm template` show no notes.
+        let chart = repository().join(CHART);
+        let rendered = helm(&world.plane, &["template", &chart.to_string_lossy(), "--set", values])?;
+        ensure!(rendered.contains(named) == is_unpublished, "{values}");
     }
     ensure!(!notes(world, repository(), "image.repository=r/o,daemonImage.repository=r/d")?.contains(WARNING));
+    Ok(())
+}
+
+/// Anybody may own a name at a real registry. RFC 6761 reserves `.invalid`, so that it never resolves.
+pub(crate) fn unpublished_images_cannot_be_pulled(_: &World) -> Result<()> {
+    let registry = image::registry_of(repository())?;
+    let host = registry.split('/').next().unwrap_or_default();
+    ensure!(host.ends_with(".invalid") == is_unpublished()?, "the chart names {registry}");
+
+    let search = format!(
+        "git grep -E '(repository: .*/overlay-|/overlay-(operator|daemon):)' -- {CHART}/values.yaml 'deploy/*.yaml'"
+    );
+    let images = output(&mut shell(repository(), &search))?;
+    let (own, others): (Vec<_>, Vec<_>) = images.lines().partition(|line| line.contains(&format!("{registry}/")));
+    ensure!(own.len() >= 8, "only these images were found: {own:?}");
+    ensure!(others.iter().all(|line| line.contains(" localhost/")), "these name another registry: {others:?}");
     Ok(())
 }
 

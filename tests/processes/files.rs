@@ -10,6 +10,7 @@ mod view;
 mod entries;
 mod reports;
 mod targets;
+mod lifetimes;
 mod outages;
 
 use std::fs;

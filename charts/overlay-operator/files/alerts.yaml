@@ -203,6 +203,13 @@ groups:
         annotations:
           summary: Mesh {{ or $labels.exported_namespace $labels.namespace }}/{{ $labels.name }} has lost values within the last hour.
           description: Keys without a source may be absent or stale. Set them again.
+      - alert: OverlayValuesExpiring
+        expr: min by (namespace, overlay_rustyonions_io_name) (overlay_values_default_expiry_seconds > 0) - time() < 7 * 86400
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Values of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} expire within seven days, although they have no ttl.
+          description: With amnesia, a value lasts for 30 days. Set them again, give them a source, or set spec.values.maxLifetime to accept their end.
       - alert: OverlayConfigMapNotWritten
         expr: max by (namespace, exported_namespace, name) (max_over_time(overlay_operator_overlaynode_config_maps_unwritten[2m])) > 0
         for: 10m

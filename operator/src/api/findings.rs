@@ -12,8 +12,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Finding {
     /// Partitioned, which the condition Degraded reports. LinksMissing, DaemonsLagging, GossipThrottled, ZoneWeakness or
-    /// ZoneProtectionEnded, which are warnings. ValuesFull, WrongClock, SourceUnknown, ContentLost or ValuesLost, which
-    /// the condition ValuesReady reports. The time of ValuesLost is status.values.lostAt.
+    /// ZoneProtectionEnded, which are warnings. ValuesFull, WrongClock, SourceUnknown, ContentLost,
+    /// ValuesLost or ValuesExpiring, which the condition ValuesReady reports. The time of ValuesLost is
+    /// status.values.lostAt.
     #[schemars(with = "String")]
     pub kind: FindingKind,
     /// What is wrong.
@@ -48,6 +49,8 @@ pub enum FindingKind {
     ContentLost,
     /// The mesh has lost values.
     ValuesLost,
+    /// Values will soon end by a lifetime that nobody has chosen.
+    ValuesExpiring,
     /// A kind that a later operator has written.
     #[serde(other)]
     Unknown,
@@ -69,6 +72,7 @@ impl FindingKind {
             Self::SourceUnknown => "SourceUnknown",
             Self::ContentLost => "ContentLost",
             Self::ValuesLost => "ValuesLost",
+            Self::ValuesExpiring => "ValuesExpiring",
             Self::Unknown => "Unknown",
         }
     }
@@ -76,7 +80,15 @@ impl FindingKind {
     /// Whether the condition `ValuesReady` reports it.
     #[must_use]
     pub fn is_about_values(self) -> bool {
-        matches!(self, Self::ValuesFull | Self::WrongClock | Self::SourceUnknown | Self::ContentLost | Self::ValuesLost)
+        matches!(
+            self,
+            Self::ValuesFull
+                | Self::WrongClock
+                | Self::SourceUnknown
+                | Self::ContentLost
+                | Self::ValuesLost
+                | Self::ValuesExpiring
+        )
     }
 }
 

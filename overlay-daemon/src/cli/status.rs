@@ -167,13 +167,16 @@ async fn through_sidecar(args: StatusArgs) -> Result<(), CliError> {
 }
 
 /// Says how many values there are, and what is wrong with them. None if there is nothing to say.
-fn values(stats: overlay_protocol::values::ValueStats) -> Option<String> {
+fn values(stats: overlay_protocol::values::ValueStats, unix_ms: u64) -> Option<String> {
+    let first_end = rfc3339(stats.default_expiry_ms).unwrap_or_default();
+    let expiring = format!("some have no ttl and expire from {first_end} on: set them again, or give them a source");
     let problems = [
         (!stats.is_current, "not current"),
         (stats.unknown_sources > 0, "a source has to fill its prefix"),
         (stats.is_full, "some were dropped for lack of room"),
         (stats.differing_peers > 0, "a peer has other values"),
         (stats.has_wrong_clock, "writes are refused, since the clock is far from those of the peers"),
+        (stats.has_expiring_values(unix_ms), &expiring),
     ];
     let problems: String =
         problems.iter().filter(|(applies, _)| *applies).map(|(_, text)| format!("; {text}")).collect();
@@ -254,7 +257,7 @@ fn table(report: &Report, unix_ms: u64) -> String {
         let _ =
             writeln!(out, "  objects      {kept} kept ({unpaired} without a second keeper), {cached} cached; {room}");
     }
-    if let Some(values) = values(report.values) {
+    if let Some(values) = values(report.values, unix_ms) {
         let _ = writeln!(out, "  values       {values}");
     }
 

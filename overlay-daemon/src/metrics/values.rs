@@ -9,7 +9,7 @@ use super::registry::MetricsRegistry;
 type Series = (&'static str, &'static str, Figure);
 type Figure = fn(ValueStats) -> u64;
 
-const GAUGES: [Series; 17] = [
+const GAUGES: [Series; 18] = [
     ("overlay_values", "Keys that have a value.", |it| it.values),
     ("overlay_value_tombstones", "Keys that were deleted or have expired, and still count against the limits.", |it| {
         it.tombstones
@@ -20,6 +20,11 @@ const GAUGES: [Series; 17] = [
     ("overlay_value_targets", "The part of overlay_values_without_source that is the operator's targets.", |it| {
         it.targets
     }),
+    (
+        "overlay_values_default_expiry_seconds",
+        "The Unix time of the hour in which the first value without a source ends by a lifetime that nobody chose, or 0.",
+        |it| it.default_expiry_ms / 1_000,
+    ),
     ("overlay_values_lost_contents", "Keys whose large content no daemon has any more.", |it| it.lost_contents),
     (
         "overlay_values_remembers_since_seconds",

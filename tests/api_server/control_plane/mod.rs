@@ -247,6 +247,7 @@ const CASES: &[Case<World>] = &[
     ("credentials_a_plugin_ends_with_the_timeout", credentials::a_plugin_ends_with_the_timeout),
     ("credentials_check_says_that_it_waits_for_a_plugin", credentials::check_says_that_it_waits_for_a_plugin),
     ("contexts_every_command_uses_the_chosen_one", contexts::every_command_uses_the_chosen_one),
+    ("status_values_that_end_by_default_are_announced", status::values_that_end_by_default_are_announced),
     ("status_helm_waits_for_the_first_one", status::helm_waits_for_the_first_one),
     ("status_a_switch_without_a_value_gets_a_warning", status::a_switch_without_a_value_gets_a_warning),
     ("leader_a_standby_takes_over", leader::a_standby_takes_over),

@@ -1,6 +1,7 @@
 //! What the status and the events say about unusual specs.
 
 use std::fs;
+use std::time::SystemTime;
 
 use anyhow::{Result, ensure};
 use overlay_tests::operator::helm;
@@ -8,6 +9,7 @@ use overlay_tests::programs::Kubernetes;
 use overlay_tests::wait;
 use serde_json::{Value, json};
 
+use super::fake_daemon::FakeDaemon;
 use super::sidecars::inject;
 use super::world::World;
 
@@ -109,4 +111,24 @@ pub(crate) fn a_switch_without_a_value_gets_a_warning(world: &World) -> Result<(
     let server_side = world.admin().try_run(&arguments, Some(&node("other", &spec)))?;
     ensure!(Kubernetes::is_oldest() || warns(&server_side.stderr), "{server_side:?}");
     world.admin().run(&["delete", "-n", namespace, "overlaynode", "mesh"]).map(drop)
+}
+
+/// On a control plane of its own, because the fake daemon's address is the same for all cases.
+pub(crate) fn values_that_end_by_default_are_announced(_: &World) -> Result<()> {
+    let world = &World::start()?;
+    let namespace = "expiring";
+    world.apply_node(namespace, "mesh", "{replicas: 1}")?;
+    world.settled(namespace, "mesh")?;
+    let now = SystemTime::UNIX_EPOCH.elapsed()?.as_secs();
+    // Each edit makes the operator poll the daemon.
+    for (days, level, expected) in [(8, "debug", ("True", "Available")), (6, "warn", ("False", "ValuesExpiring"))] {
+        let metrics = &format!("overlay_values_default_expiry_seconds {}", now + days * 86_400);
+        FakeDaemon { version: env!("CARGO_PKG_VERSION"), metrics }.run(world, namespace, "mesh-0", || {
+            world.apply_node(namespace, "mesh", &format!("{{replicas: 1, logging: {{level: {level}}}}}"))?;
+            world.condition(namespace, "mesh", "ValuesReady", expected).map(drop)
+        })?;
+    }
+    let note = world.admin().event(namespace, "OverlayNode", "mesh", "ValuesExpiring")?;
+    ensure!(note.contains("begin to expire at") && note.contains("give them a source"), "{note}");
+    Ok(())
 }

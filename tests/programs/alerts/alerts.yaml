@@ -361,6 +361,22 @@ tests:
         exp_samples: [] # well
       - { expr: *ValuesLost, eval_time: 35m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *ValuesLost, eval_time: 85m, exp_samples: [] } # over an hour ago
+  - name: OverlayValuesExpiring
+    interval: 1m
+    input_series:
+      # The first end is seven days and 20 minutes away, until the value is set again after 40 minutes.
+      - series: overlay_values_default_expiry_seconds{namespace="shop",overlay_rustyonions_io_name="mesh",pod="mesh-0"}
+        values: 606000+0x40 2594400+0x20
+      - series: overlay_values_default_expiry_seconds{namespace="shop",overlay_rustyonions_io_name="mesh",pod="loading"}
+        values: 0+0x60
+      - series: overlay_values_default_expiry_seconds{namespace="shop",overlay_rustyonions_io_name="without-such-values"}
+        values: 0+0x60
+    promql_expr_test:
+      - expr: &ValuesExpiring count(ALERTS{alertname="OverlayValuesExpiring",alertstate="firing",namespace!=""})
+        eval_time: 19m
+        exp_samples: [] # well
+      - { expr: *ValuesExpiring, eval_time: 35m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *ValuesExpiring, eval_time: 45m, exp_samples: [] } # set again
   - name: OverlayConfigMapNotWritten
     interval: 1m
     input_series:

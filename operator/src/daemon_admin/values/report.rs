@@ -4,6 +4,7 @@
 //! - A source writes the keys under its prefix again after a loss. Until it has done so, the prefix is *unknown*.
 //! - The operator writes its [targets](overlay_files::target) again.
 
+use k8s_openapi::jiff::Timestamp;
 use overlay_protocol::values::ValueStats;
 
 use crate::api::{ConfigMapState, ConfigMapStatus, OverlayNode};
@@ -37,6 +38,8 @@ pub(crate) struct ValueReport {
     pub unknown_sources: u64,
     /// Keys whose large content is lost.
     pub lost_contents: u64,
+    /// The Unix time in seconds from which values without a source end by a lifetime that nobody has chosen, or 0.
+    pub default_expiry: u64,
     /// The daemon has every write that was accepted more than 10 s ago, unless it has dropped some.
     pub is_current: bool,
     /// The daemon has dropped values of its peers for lack of capacity.
@@ -75,6 +78,8 @@ impl ValueReport {
             remembers_since: metrics.value("overlay_values_remembers_since_seconds")?,
             unknown_sources: metrics.value("overlay_value_unknown_sources")?,
             lost_contents: metrics.value("overlay_values_lost_contents")?,
+            // A daemon of 0.11 lacks this one.
+            default_expiry: metrics.value("overlay_values_default_expiry_seconds").unwrap_or(0),
             is_current: metrics.value("overlay_values_current")? == 1,
             has_dropped: metrics.value("overlay_values_full")? == 1,
             has_wrong_clock: metrics.value("overlay_values_wrong_clock")? == 1,
@@ -104,6 +109,14 @@ impl ValueReport {
     /// Whether the daemon has all values of the mesh, as far as it can tell.
     pub(crate) fn is_complete(&self) -> bool {
         self.has_loaded() && self.is_current && !self.has_dropped
+    }
+
+    /// When values begin to end by a lifetime that nobody has chosen, if that is within seven days.
+    pub(super) fn expires_soon(&self, now: Timestamp) -> Option<Timestamp> {
+        let stats =
+            ValueStats { default_expiry_ms: self.default_expiry.saturating_mul(1_000), ..ValueStats::default() };
+        let is_soon = stats.has_expiring_values(now.as_millisecond().try_into().ok()?);
+        Timestamp::from_second(self.default_expiry.try_into().ok()?).ok().filter(|_| is_soon)
     }
 
     /// Whether a new key can be refused for lack of capacity. `sources` is the number of sources in the spec.

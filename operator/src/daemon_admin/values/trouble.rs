@@ -23,6 +23,8 @@ pub(crate) enum Trouble {
     ContentLost,
     /// The mesh has lost values at this time.
     Lost(Timestamp),
+    /// From this time on, values without a source end by a lifetime that nobody has chosen.
+    Expiring(Timestamp),
 }
 
 /// The troubles that the `reports` of the daemons of `node` show, and the loss at `lost_at` if that is recent.
@@ -41,6 +43,7 @@ pub(crate) fn troubles(
         loaded().any(|report| report.unknown_sources > 0).then_some(Trouble::SourceUnknown),
         loaded().any(|report| report.lost_contents > 0).then_some(Trouble::ContentLost),
         recent_loss.map(Trouble::Lost),
+        loaded().filter_map(|report| report.expires_soon(now)).min().map(Trouble::Expiring),
     ];
     found.into_iter().flatten().collect()
 }
@@ -64,6 +67,7 @@ impl Trouble {
             Self::SourceUnknown => FindingKind::SourceUnknown,
             Self::ContentLost => FindingKind::ContentLost,
             Self::Lost(_) => FindingKind::ValuesLost,
+            Self::Expiring(_) => FindingKind::ValuesExpiring,
         }
     }
 
@@ -77,6 +81,7 @@ impl Trouble {
             }
             Self::ContentLost => "the content of a large value is lost, so its readers get 503".to_owned(),
             Self::Lost(at) => format!("values that were written before {at} may be lost"),
+            Self::Expiring(at) => format!("values without a ttl or a source begin to expire at {at}"),
         }
     }
 
@@ -88,6 +93,10 @@ impl Trouble {
             Self::SourceUnknown => "let its source fill it (`overlay-daemon status` in a daemon's pod names it)",
             Self::ContentLost => "set that value again, or delete it",
             Self::Lost(_) => "set those again that have no source",
+            Self::Expiring(_) => {
+                "set them again, give them a source, or set spec.values.maxLifetime to accept their end \
+                 (`overlay-daemon value list` shows each end)"
+            }
         }
     }
 }
@@ -110,6 +119,18 @@ mod tests {
             (Trouble::Lost(Timestamp::UNIX_EPOCH), "values that were written before 1970-01-01T00:00:00Z may be lost"),
         ] {
             assert_eq!(trouble.finding().to_string(), format!("{effect}: {}", trouble.remedy()));
+        }
+    }
+
+    #[test]
+    fn the_first_end_by_default_is_reported_for_seven_days() {
+        const DAY: u64 = 86_400;
+        let node = OverlayNode::new("mesh", Default::default());
+        let day = |number: u64| Timestamp::from_second((number * DAY).try_into().unwrap()).unwrap();
+        let reports = [0, 31, 30].map(|end| ValueReport { default_expiry: end * DAY, ..ValueReport::healthy() });
+        assert_eq!(troubles(&node, &reports, None, day(22)), []);
+        for today in [23, 29, 30] {
+            assert_eq!(troubles(&node, &reports, None, day(today)), [Trouble::Expiring(day(30))], "day {today}");
         }
     }
 

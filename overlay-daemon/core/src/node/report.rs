@@ -58,7 +58,7 @@ impl Node {
             "sessions": sessions,
             "messages": {"held": messages, "bytes": bytes, "history_ms": self.cx.gossip.history_ms(now)},
             "objects": self.streams.objects.stats,
-            "values": self.cx.values.stats(),
+            "values": self.value_stats(),
             "memory": {"used": self.memory_used(), "limit": self.cx.config.overlay.memory_bytes},
         }))
     }

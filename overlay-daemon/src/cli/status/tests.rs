@@ -81,7 +81,15 @@ fn a_healthy_daemon_reads_as_healthy() {
     assert_eq!(row("draining", ""), ["not-draining", "yes", ""]);
     assert_eq!(row("peers", "2 of at least 1 peers"), ["peers", "yes", "2 connected, 1 needed"]);
     let stats = overlay_protocol::values::ValueStats { values: 1, bytes: 1, ..Default::default() };
-    assert!(values(stats).unwrap().starts_with("1 key and "));
+    assert!(values(stats, 0).unwrap().starts_with("1 key and "));
+}
+
+#[test]
+fn values_that_end_by_default_are_named_a_week_before() {
+    const DAY_MS: u64 = 86_400_000;
+    let stats = overlay_protocol::values::ValueStats { bytes: 1, default_expiry_ms: 30 * DAY_MS, ..Default::default() };
+    assert!(!values(stats, 23 * DAY_MS - 1).unwrap().contains("expire"));
+    assert!(values(stats, 23 * DAY_MS).unwrap().contains("expire from 1970-01-31T00:00:00"));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use overlay_protocol::values::model::stats::ValueStats;
 use crate::values::replication::replica::Replica;
 
 /// Adds the figures of one tenant. The caller, `Engine::stats`, starts with `is_current` set, and fills in the
-/// limits, `watchers` and `capacity_refusals` ittotal.
+/// limits, `watchers` and `capacity_refusals` itself.
 pub(crate) fn add_tenant(total: &mut ValueStats, replica: &Replica, limits: &ValueLimits) {
     let table = &replica.table;
     let stats = table.stats();
@@ -15,6 +15,11 @@ pub(crate) fn add_tenant(total: &mut ValueStats, replica: &Replica, limits: &Val
     total.tombstones += stats.tombstones;
     total.without_source += stats.without_source;
     total.targets += stats.targets;
+    if let Some(ends_ms) = table.default_expiry_ms()
+        && (total.default_expiry_ms == 0 || ends_ms < total.default_expiry_ms)
+    {
+        total.default_expiry_ms = ends_ms;
+    }
     total.lost_contents += table.lost().len() as u64;
     total.bytes += table.usage().bytes;
     total.tombstone_bytes += stats.tombstone_bytes;

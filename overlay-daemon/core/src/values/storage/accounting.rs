@@ -8,6 +8,7 @@ use overlay_protocol::values::model::marks::has_source;
 use overlay_protocol::values::model::reports::is_report;
 use overlay_protocol::values::model::store::Store;
 
+use super::default_expiries::DefaultExpiries;
 use super::report_shares::ReportShares;
 
 /// Daemons usually compare their entries in this many buckets.
@@ -83,15 +84,18 @@ pub(crate) struct Accounting {
     pub(crate) objects: Store,
     /// The tombstones of the values whose object is lost.
     pub(crate) lost: Store,
+    pub(super) default_expiries: DefaultExpiries,
 }
 
 impl Accounting {
     pub(crate) fn add(&mut self, entry: &Entry, limits: &ValueLimits) {
         self.update(entry, Direction::Added, limits);
+        self.default_expiries.add(entry, limits);
     }
 
     pub(crate) fn remove(&mut self, entry: &Entry, limits: &ValueLimits) {
         self.update(entry, Direction::Removed, limits);
+        self.default_expiries.remove(entry, limits);
     }
 
     fn update(&mut self, entry: &Entry, direction: Direction, limits: &ValueLimits) {
@@ -141,6 +145,10 @@ impl Accounting {
         if let Ok(prefix) = format!("{TARGET_PREFIX}*").parse() {
             let targets = store.matching(&prefix).filter(|entry| !entry.is_tombstone() && !has_source(entry, limits));
             self.stats.targets = targets.count() as u64;
+        }
+        self.default_expiries = DefaultExpiries::default();
+        for entry in store.iter() {
+            self.default_expiries.add(entry, limits);
         }
     }
 }

@@ -16,6 +16,7 @@
 //! | `purge` | The agreement among daemons to remove tombstones early |
 //! | `capacity` | Whether a write fits, and which tombstones to purge if not |
 //! | `report_shares` | Shares the capacity for reports among applications |
+//! | `default_expiries` | Finds the first value that ends although its writer has chosen no lifetime |
 //! | `accounting` | Digests, totals and indexes, updated with each entry |
 //! | `table` | The values of one tenant at one daemon |
 
@@ -23,5 +24,6 @@ pub(super) mod notes;
 pub(super) mod purge;
 pub(super) mod capacity;
 pub(super) mod report_shares;
+mod default_expiries;
 pub(super) mod accounting;
 pub(super) mod table;

@@ -125,6 +125,11 @@ impl ValueTable {
         self.accounting.stats
     }
 
+    /// The hour in which the first value without a source ends, among those whose writer has chosen no lifetime.
+    pub(crate) fn default_expiry_ms(&self) -> Option<u64> {
+        self.accounting.default_expiries.first_ms()
+    }
+
     /// The bytes that each application's reports take.
     pub(crate) fn report_shares(&self) -> &ReportShares {
         &self.accounting.report_shares

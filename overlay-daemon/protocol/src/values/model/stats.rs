@@ -19,6 +19,9 @@ pub struct ValueStats {
     pub without_source: u64,
     /// The part of `without_source` in which the operator tells followers which version to use.
     pub targets: u64,
+    /// The Unix time at which the first value without a source ends by a lifetime that nobody has chosen, rounded down
+    /// to the hour. 0 if there is no such value.
+    pub default_expiry_ms: u64,
     /// Keys whose large value was stored as an object that no daemon has any more.
     pub lost_contents: u64,
     /// The most keys for which the daemon accepts writes.
@@ -58,7 +61,17 @@ pub struct ValueStats {
     pub has_wrong_clock: bool,
 }
 
+/// How long before a value ends by the default lifetime its users are warned. The alert `OverlayValuesExpiring` has the
+/// same time.
+const EXPIRY_NOTICE_MS: u64 = 7 * 86_400_000;
+
 impl ValueStats {
+    /// Whether values end within seven days, by a lifetime that nobody has chosen.
+    #[must_use]
+    pub fn has_expiring_values(&self, now_ms: u64) -> bool {
+        self.default_expiry_ms > 0 && self.default_expiry_ms.saturating_sub(now_ms) <= EXPIRY_NOTICE_MS
+    }
+
     /// Whether a new key can be refused for lack of capacity. `sources` is the number of configured sources.
     #[must_use]
     pub fn lacks_capacity(&self, sources: u64) -> bool {

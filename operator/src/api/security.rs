@@ -52,7 +52,8 @@ pub enum KeyExchange {
 #[serde(rename_all = "camelCase", default)]
 pub struct Auth {
     /// Tenants whose messages the daemons accept and forward. Each is 0, a UUID, a ULID or 32 hexadecimal
-    /// digits. 1 to 64 entries. Default: only tenant 0. A change restarts the pods.
+    /// digits. 1 to 64 entries. HTTP requests to a sidecar use tenant 0. Default: only tenant 0. A change restarts the
+    /// pods.
     #[schemars(schema_with = "tenants")]
     pub tenants: Vec<TenantId>,
     /// Clients that get no sidecar from the operator, such as those outside the cluster. At most 64. Each has its

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use overlay_protocol::freshness::{FRESH_MS, PING_MS};
+use overlay_protocol::identity::TenantId;
 use overlay_protocol::topology;
 
 use super::config::{daemon_config, effective, min_peers, peer_count};
@@ -41,6 +42,7 @@ pub fn warnings(node: &OverlayNode) -> Vec<String> {
         memory(node),
         disk(node),
         shut_out(node),
+        missing_tenant(node),
         too_few_peers(node),
         static_peers::readiness_warning(node),
         rounded_fanout(node),
@@ -179,6 +181,15 @@ fn shut_out(OverlayNode { spec, .. }: &OverlayNode) -> Option<String> {
     Some(format!("the NetworkPolicy admits nobody who comes through {field}: list them in spec.networkPolicy.clients"))
 }
 
+/// HTTP has no way to name a tenant. Followers are given theirs, so a sidecar that serves only files works.
+fn missing_tenant(OverlayNode { spec, .. }: &OverlayNode) -> Option<String> {
+    let sidecar = spec.sidecar.as_ref()?;
+    let has_requests =
+        !sidecar.permissions.is_empty() || sidecar.applications.iter().any(|entry| !entry.permissions.is_empty());
+    let warning = "spec.auth.tenants lacks 0, the tenant of all HTTP requests to a sidecar, so those and the libraries get 403: add \"0\" to it";
+    (has_requests && !spec.auth.tenants.contains(&TenantId(0))).then(|| warning.to_owned())
+}
+
 fn memory(node: &OverlayNode) -> Option<String> {
     let limit = &node.spec.resources.as_ref()?.limits.get("memory")?.0;
     node.spec.check_sizes().ok()?;
@@ -262,6 +273,24 @@ mod tests {
             let files = json!([{ "key": "a", "mountPath": "/a", "mode": mode }]);
             let spec = json!({ "sidecar": { "applications": [{ "serviceAccount": "b", "files": files }] } });
             assert_eq!(warnings(&OverlayNode::new("mesh", serde_json::from_value(spec).unwrap())), expected);
+        }
+    }
+
+    #[test]
+    fn a_sidecar_for_requests_needs_tenant_0() {
+        const OTHER: &str = "00000000-0000-0000-0000-000000000001";
+        let application = |field: &str, value| json!({ "applications": [{ "serviceAccount": "b", field: value }] });
+        for (tenants, sidecar, expected) in [
+            (json!([OTHER]), json!({ "publish": ["a"] }), 1),
+            (json!([OTHER]), application("subscribe", json!(["a"])), 1),
+            (json!([OTHER]), application("files", json!([{ "key": "a", "mountPath": "/a" }])), 0),
+            (json!([OTHER]), json!(null), 0),
+            (json!([OTHER, "0"]), json!({ "publish": ["a"] }), 0),
+        ] {
+            let spec = json!({ "auth": { "tenants": tenants }, "sidecar": sidecar });
+            let found = warnings(&OverlayNode::new("mesh", serde_json::from_value(spec.clone()).unwrap()));
+            assert_eq!(found.len(), expected, "{spec}: {found:?}");
+            assert!(found.iter().all(|warning| warning.contains("tenants lacks 0")), "{found:?}");
         }
     }
 

@@ -204,7 +204,13 @@ impl Pacer<'_> {
             || self.renewal.is_some()
             || self.blocked_evictions
             || may_have_only_copies(set)
+            || self.runs_without_ready_daemon(set)
             || self.may_lose_values(set)
+    }
+
+    /// Whether daemons answer although none is ready, as under overload. They still have their objects.
+    fn runs_without_ready_daemon(&self, set: &StatefulSet) -> bool {
+        PodCounts::of(set).ready == 0 && !self.values.reports.is_empty()
     }
 
     /// Whether applying the desired StatefulSet may change the pod template of `set`. That includes the removal of fields

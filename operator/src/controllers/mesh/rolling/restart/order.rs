@@ -65,12 +65,14 @@ pub(super) struct NextStep {
 #[derive(Default)]
 struct EvictionRisks {
     objects: bool,
+    /// Several unready daemons keep objects, perhaps both copies of one. Kubernetes would stop them together.
+    unready_keepers: bool,
     values: Option<Risk>,
 }
 
 impl EvictionRisks {
     fn any(&self) -> bool {
-        self.objects || self.values.is_some()
+        self.objects || self.unready_keepers || self.values.is_some()
     }
 }
 
@@ -137,11 +139,11 @@ impl Restart<'_> {
         let partition = if !is_foreign {
             // The operator's own restart only lowers the partition, which goes on protecting the pods below `lowest`.
             self.partition.min(lowest)
-        } else if risks.values.is_some() {
+        } else if risks.values.is_some() || risks.unready_keepers {
             // With partition 0, Kubernetes would go on with the other pods, or replace all unready ones at once.
             self.partition_protecting(lowest)
         } else {
-            // No value is at risk, so the foreign restart is left to Kubernetes.
+            // Readiness covers the remaining risks, so the foreign restart is left to Kubernetes.
             0
         };
         let replace = pods.iter().map(|pod| pod.ordinal).collect();
@@ -181,7 +183,7 @@ impl Restart<'_> {
             // Readiness says nothing about the other risks, such as a new daemon's lack of room for the values.
             Some(_) => false,
         };
-        kubernetes_waits && !risks.objects && are_values_safe
+        kubernetes_waits && !risks.objects && !risks.unready_keepers && are_values_safe
     }
 
     /// The partition that protects the pods below the ordinal `end`, as far as that is possible.
@@ -271,7 +273,12 @@ impl Restart<'_> {
         // A silent daemon is no reason to block evictions, but it may be the one for which they were blocked.
         let has_silent_daemon = self.members.iter().any(|member| member.is_alive() && member.is_silent);
         let stays_blocked = self.blocked_evictions && has_silent_daemon;
-        EvictionRisks { objects: has_only_copies || stays_blocked, values: self.value_gate().check_evictions() }
+        let unready_keepers = self.mesh().iter().filter(|member| !member.is_ready && member.keeps_objects());
+        EvictionRisks {
+            objects: has_only_copies || stays_blocked,
+            unready_keepers: unready_keepers.count() > 1,
+            values: self.value_gate().check_evictions(),
+        }
     }
 
     /// The warning about blocked evictions. None if they only stay blocked because of a silent daemon.
@@ -281,8 +288,12 @@ impl Restart<'_> {
                 "no drain can evict a daemon until another one has copied the objects that only {name} has"
             ));
         }
-        let risk = risks.values.as_ref()?;
-        Some(format!("no drain can evict a daemon, because {risk}"))
+        if let Some(risk) = &risks.values {
+            return Some(format!("no drain can evict a daemon, because {risk}"));
+        }
+        let warning = "no drain can evict a daemon, because unready daemons may have both copies of an object: \
+                       see why they are unready";
+        risks.unready_keepers.then(|| warning.to_owned())
     }
 
     /// Asks for another check soon while evictions are blocked. A single daemon needs none, since nobody can copy its data.

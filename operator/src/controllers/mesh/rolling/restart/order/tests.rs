@@ -175,6 +175,23 @@ fn the_next_foreign_restart_cannot_begin_while_something_is_at_risk() {
 }
 
 #[test]
+fn kubernetes_never_stops_both_keepers_of_an_object_because_they_are_unready() {
+    let overloaded = unready().sessions(2).paired_objects(1);
+    let healthy = ready().sessions(2).paired_objects(1);
+
+    let at_rest = Setup::default().next_step(&[overloaded.updated(), overloaded.updated(), healthy.updated()]);
+    assert_eq!((at_rest.partition, at_rest.blocks_evictions), (3, true));
+    assert!(at_rest.notes.eviction_warning.unwrap().contains("both copies"));
+    assert_eq!(foreign_partition(3, &[overloaded.updated(), healthy.updated(), healthy.updated()]), 0);
+    assert_eq!(foreign_partition(3, &[unready().sessions(2).updated(); 3]), 0);
+
+    // They are still replaced, one at a time.
+    assert_eq!(replaced(&[overloaded; 3]), [2]);
+    assert_eq!(foreign_partition(0, &[overloaded; 3]), 2);
+    assert_eq!(foreign_partition(0, &[overloaded.sessions(1), overloaded.sessions(1), terminating().updated()]), 2);
+}
+
+#[test]
 fn evictions_are_blocked_until_no_daemon_can_have_an_only_copy() {
     let blocked = Setup { blocked_evictions: true, ..Setup::default() };
     let of_three = ready().sessions(2).updated();

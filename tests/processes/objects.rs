@@ -17,6 +17,7 @@ use overlay_tests::{http, on_both_profiles, profile, status, wait};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 mod restarts;
+mod partition;
 mod disk;
 mod choice;
 

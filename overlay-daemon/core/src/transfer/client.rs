@@ -38,6 +38,8 @@ const CREDIT_EVERY_PIECES: u32 = WINDOW_PIECES / 4;
 
 const OUT_OF_REACH: Rejection =
     unavailable("the value's content is out of reach: the daemons that keep it are missing or cut off");
+const KEEPERS_OUT_OF_REACH: Rejection =
+    unavailable("no daemon within reach has the object, but both of its keepers may be missing or cut off");
 const NO_KEEPER: Rejection = Rejection::retry_after(
     Status::QuotaExhausted,
     "no peer has room for the second copy of the object. Remove others that no value uses, wait until they expire, \
@@ -196,6 +198,12 @@ impl Client {
                         if goal.access() == Access::Read && state.cx.named.contains(lookup.key) =>
                     {
                         Err(OUT_OF_REACH.into())
+                    }
+                    // While only one daemon is out of reach, the other keeper would have offered the object.
+                    LookupResult::NotWithinReach
+                        if goal.access() == Access::Read && state.cx.peer_streams.may_be_partitioned() =>
+                    {
+                        Err(KEEPERS_OUT_OF_REACH.into())
                     }
                     LookupResult::Absent | LookupResult::NotWithinReach => {
                         if matches!(goal, Goal::Remove) {

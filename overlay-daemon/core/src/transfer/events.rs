@@ -58,6 +58,8 @@ pub struct Peers {
     /// Whether one of them has no session. The peer streams don't show that, since a former peer's stream may still be
     /// open.
     pub is_any_missing: bool,
+    /// Whether two daemons of the mesh may be out of reach, and so both keepers of an object.
+    pub may_be_partitioned: bool,
 }
 
 /// The arrival of a value that names an object.

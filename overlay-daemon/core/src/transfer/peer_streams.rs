@@ -80,6 +80,10 @@ impl PeerStreams {
         self.configured = peers;
     }
 
+    pub(super) fn may_be_partitioned(&self) -> bool {
+        self.configured.may_be_partitioned
+    }
+
     /// Whether any peer is configured, connected or not. If so, a new object is accepted only once a peer has it too.
     pub(super) fn has_peers(&self) -> bool {
         self.configured.count > 0

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_protocol::config::{Peer, PeerIndex, PeerTable};
 use overlay_protocol::control::DaemonHello;
+use overlay_protocol::counts::Cause;
 use overlay_protocol::freshness::{fresh_ms, ping_interval_ms};
 use overlay_protocol::grant::Principal;
 use overlay_protocol::identity::{Incarnation, SpiffeId};
@@ -298,10 +299,13 @@ impl Peering {
     /// Summarizes the peers for the object engine, which must know whether an object needs a second copy, and which
     /// peers may hold that copy.
     pub(in crate::node) fn object_peers(&self, cx: &Context) -> Peers {
+        let doubt = cx.gossip.doubt().map(|doubt| doubt.cause);
         Peers {
             count: cx.peers.iter().count(),
             exclusions: Exclusions { own_node: self.excluded_node(cx).is_some(), ..cx.gossip.exclusions() },
             is_any_missing: cx.peers.iter().any(|(index, _)| !cx.is_peer_connected(index)),
+            // The first two causes hide a partition.
+            may_be_partitioned: matches!(doubt, Some(Cause::Starting | Cause::Isolated | Cause::Partition)),
         }
     }
 

@@ -236,7 +236,7 @@ impl Mesh {
     fn tell_peers(&mut self, member: usize) {
         let distinct_nodes: BTreeSet<_> = self.nodes.iter().collect();
         let exclusions = Exclusions { own_node: distinct_nodes.len() >= 3, own_zone: self.excludes_own_zone };
-        let peers = Peers { count: self.peers[member].len(), exclusions, is_any_missing: false };
+        let peers = Peers { count: self.peers[member].len(), exclusions, ..Peers::default() };
         self.tell(member, 1, Event::Peers(peers));
     }
 

@@ -106,6 +106,10 @@ pub(crate) fn a_change_is_in_effect_everywhere_without_a_restart(world: &World) 
     wait_command(world, "configmap/flags", 0)?;
     ensure!(get_value(world, "a -c overlay-files", "flags/dark")? == "off");
     ensure!(get_value(world, "a -c overlay-files", "flags/old")?.contains("has no value"));
+    world.kubectl(&format!("exec -n {NAMESPACE} mesh-0 -- overlay-daemon value set flags/dark by-hand"))?;
+    let restored = world.admin().event(NAMESPACE, "OverlayNode", "mesh", "ConfigMapRestored")?;
+    ensure!(restored.starts_with("ConfigMap flags: somebody else has changed flags/dark,"), "{restored}");
+    wait::until_true("the restored flag", || Ok(get_value(world, "a -c overlay-files", "flags/dark")? == "off"))?;
     // The operator brings these keys back, so they hold up no restart.
     wait_for_status(world, "all keys to have a source", |status| status["values"]["hasKeysWithoutSource"] == false)
 }

@@ -160,6 +160,18 @@ fn a_watch_follows_a_switched_link_and_renews_its_values() -> Result<()> {
 }
 
 #[test]
+fn a_watch_warns_of_a_change_that_its_next_sync_undoes() -> Result<()> {
+    let site = Site::start("replicas: 1")?;
+    site.write("flags/a", "of the file")?;
+    let source = site.spawn("sync", "sync flags flags/* --watch")?;
+    wait_for_log(&source, "has 1 key")?;
+    site.run("set flags/a by-hand")?;
+    wait_for_log(&source, "warning: somebody else has changed flags/a, which the next sync of flags/* undoes")?;
+    assert_eq!(site.run("get flags/a")?, "by-hand");
+    Ok(())
+}
+
+#[test]
 fn files_of_editors_and_excluded_ones_neither_join_nor_stop_a_sync() -> Result<()> {
     let site = Site::start("replicas: 1")?;
     site.write("conf/sites/a.conf", "a")?;

@@ -55,6 +55,31 @@ fn a_flag_of_a_config_map_is_json() -> Result<()> {
 }
 
 #[test]
+fn the_changes_of_others_are_undone_and_named() -> Result<()> {
+    let mesh = Mesh::start(&manifests("{a.txt: one}", "{dark: light, gone: x, same: x}"))?;
+    let socket = &mesh.ready()?[0].socket;
+    let value = |words: &str| {
+        let mut command = Command::new(programs::built("overlay-daemon")?);
+        output(command.arg("value").args(words.split(' ')).arg("--socket").arg(socket))
+    };
+    for words in ["set flags/dark black", "set flags/further x", "delete flags/gone", "delete conf/app", "set other x"]
+    {
+        value(words)?;
+    }
+    let undone = || -> Vec<String> {
+        let log = mesh.operator.log();
+        log.lines().filter(|line| line.contains("which is undone")).map(str::to_owned).collect()
+    };
+    for key in ["flags/dark", "flags/further", "flags/gone", "conf/app"] {
+        wait::until_text(key, || Ok(undone().join("\n")))?;
+    }
+    assert_eq!([value("get flags/dark")?, value("get flags/gone")?, value("get other")?], ["light", "x", "x"]);
+    ensure!(value("get conf/app")?.contains("one") && value("get flags/further").is_err());
+    ensure!(undone().iter().all(|line| !line.contains("flags/same")), "{:?}", undone());
+    Ok(())
+}
+
+#[test]
 fn a_command_starts_with_its_files_and_mistakes_are_named() -> Result<()> {
     let folder = runtime_folder()?;
     let run = |manifests: &str, arguments: &[&str]| -> Result<_> {

@@ -167,7 +167,7 @@ struct FixedInput<'a> {
 }
 
 impl Input for FixedInput<'_> {
-    const OWNS_ITS_KEY: bool = true;
+    const OWNS_ITS_KEYS: bool = true;
 
     async fn read(&mut self) -> Result<Snapshot, SyncError> {
         Snapshot::of_files(self.entries.clone())

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use k8s_openapi::api::core::v1::ObjectReference;
 use kube::ResourceExt;
 use kube::runtime::reflector::ObjectRef;
 use overlay_files::target::TargetKeys;
@@ -87,6 +88,11 @@ impl Plan {
 
     pub(super) fn namespace(&self) -> &str {
         self.node.namespace.as_deref().unwrap_or_default()
+    }
+
+    /// The OverlayNode, as the subject of an event.
+    pub(super) fn object_reference(&self) -> ObjectReference {
+        ObjectReference { uid: Some(self.uid.clone()), ..self.node.clone().into() }
     }
 
     /// The keys that any application follows.

@@ -20,6 +20,7 @@ mod exposure;
 mod path_input;
 mod body;
 pub(crate) mod attempts;
+mod drift;
 mod publish;
 mod renewal;
 mod schedule;

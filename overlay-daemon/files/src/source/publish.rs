@@ -12,6 +12,7 @@ use tokio_util::io::StreamReader;
 
 use super::attempts::{self, Destination};
 use super::body::{Body, Digest};
+use super::drift::{Fingerprint, Written};
 use super::error::SyncError;
 use super::input::Input;
 use super::snapshot::{Item, Shape, Snapshot};
@@ -49,6 +50,7 @@ pub struct Synced {
     pub keys: TopicFilter,
     /// The name of the key's content. A prefix has none.
     pub content: Option<ObjectName>,
+    pub(super) written: Written,
     /// The number of files.
     pub files: usize,
     /// The bytes of the large values that were uploaded.
@@ -206,11 +208,16 @@ impl Destination for Source {
         let drafts = blocking(move || read_drafts(&keys, &snapshot)).await?;
         let content = if key.is_some() { drafts.first().map(|draft| draft.digest.name) } else { None };
         let warnings = warnings(&drafts);
+        let written = Written { version: taken.version, values: drafts.iter().map(fingerprint).collect() };
 
         let (set, uploaded_bytes) = self.collect(drafts).await?;
         self.commit(&set, taken).await?;
-        Ok(Synced { keys: self.keys.clone(), content, files, uploaded_bytes, warnings })
+        Ok(Synced { keys: self.keys.clone(), content, written, files, uploaded_bytes, warnings })
     }
+}
+
+fn fingerprint(draft: &Draft) -> (String, Fingerprint) {
+    (draft.key.to_string(), Fingerprint::new(draft.digest.name, &draft.content_type()))
 }
 
 /// The lifetime of one key begins with its version, so a slow reading or upload is added to it. A small loss is not, since

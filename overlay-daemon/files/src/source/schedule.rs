@@ -4,9 +4,10 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
-use overlay_client::{Change, ObjectName, REPORT_PREFIX, TopicFilter, Unknown, Value, ValueError, ValueState};
+use overlay_client::{Change, REPORT_PREFIX, TopicFilter, Unknown, Value, ValueError, ValueState};
 use tokio::time::Instant;
 
+use super::drift::{Drift, Fingerprint};
 use super::error::SyncError;
 use super::input::Input;
 use super::publish::Source;
@@ -18,8 +19,6 @@ use crate::retry::{backoff, wait_until};
 const LONGEST_PAUSE: Duration = Duration::from_secs(15);
 /// If the keys are still unknown this long after a sync, they have become unknown again.
 const UNKNOWN_RETRY: Duration = Duration::from_secs(10);
-/// A source that owns its key lets other content stand for this long. The watch may only be behind.
-const RESTORE_DELAY: Duration = Duration::from_secs(5);
 /// Values with a tiny lifetime are not renewed more often than this.
 const SHORTEST_RENEWAL: Duration = Duration::from_millis(250);
 
@@ -37,31 +36,9 @@ struct Schedule {
     ttl: Option<Duration>,
 }
 
-/// Notices that the key of a source which owns it has other content than was written.
-#[derive(Debug, Default)]
-struct Drift {
-    written: Option<ObjectName>,
-    watched: Option<ObjectName>,
-    restore_at: Option<Instant>,
-}
-
-impl Drift {
-    fn handle_written(&mut self, content: Option<ObjectName>, now: Instant) {
-        self.written = content;
-        self.restore_at = None;
-        self.handle_watched(self.watched, now);
-    }
-
-    fn handle_watched(&mut self, content: Option<ObjectName>, now: Instant) {
-        self.watched = content;
-        let has_drifted = self.written.is_some() && self.written != self.watched;
-        self.restore_at = has_drifted.then(|| self.restore_at.unwrap_or(now + RESTORE_DELAY));
-    }
-}
-
 impl Schedule {
     fn next(&self) -> Option<Instant> {
-        [self.due, self.unknown_due, self.drift.restore_at].into_iter().flatten().min()
+        [self.due, self.unknown_due].into_iter().flatten().min()
     }
 
     fn sync_by(&mut self, time: Instant) {
@@ -80,7 +57,8 @@ impl Schedule {
 
     /// Renews a value at half its lifetime. Both ends of that are times of the mesh, so this machine's clock may be wrong.
     fn handle_value(&mut self, value: &Value, now: Instant) {
-        self.drift.handle_watched(Some(content_name(value)), now);
+        let fingerprint = Fingerprint::new(content_name(value), value.content_type().unwrap_or_default());
+        self.drift.handle_set(value.key(), value.version(), fingerprint, now);
         let written = SystemTime::UNIX_EPOCH + Duration::from_millis(value.version().unix_ms());
         let lifetime = value.expires().and_then(|expires| expires.duration_since(written).ok());
         let lifetime = lifetime.into_iter().chain(self.ttl).min();
@@ -93,6 +71,8 @@ impl Schedule {
     fn handle_state(&mut self, state: &ValueState, keys: &TopicFilter, now: Instant) {
         if state.remembers_since() > self.remembers_since {
             self.remembers_since = state.remembers_since();
+            // Keys that the mesh has lost are nobody's change.
+            self.drift = Drift::default();
             self.sync_by(now);
         }
         let needs_source = match state.unknown() {
@@ -107,8 +87,8 @@ impl Schedule {
 impl Source {
     /// Keeps the keys equal to the input until the future is dropped. The token must also allow reading them.
     ///
-    /// What somebody else writes or deletes stays until the next sync, so that two sources never fight. But see
-    /// [`Input::OWNS_ITS_KEY`].
+    /// What somebody else writes or deletes stays until the next sync, so that two sources never fight. The source only
+    /// warns of it. But see [`Input::OWNS_ITS_KEYS`].
     ///
     /// # Errors
     /// The mesh refuses the token or the request before any sync has worked. Every other failure is logged and retried.
@@ -123,10 +103,7 @@ impl Source {
         loop {
             self.wait_until_due(input, &mut changes, &mut schedule).await?;
             let synced = self.sync(input).await;
-            let content = synced.as_ref().map(|synced| synced.content);
-            input.handle_result(content);
-            let owned_content = if I::OWNS_ITS_KEY { content.ok().flatten() } else { None };
-            schedule.drift.handle_written(owned_content, Instant::now());
+            input.handle_result(synced.as_ref().map(|synced| synced.content));
             schedule.handle_attempt(Instant::now());
             match synced {
                 Ok(synced) => {
@@ -139,11 +116,19 @@ impl Source {
                     }
                     self.log.info(synced.to_string());
                     file_warnings = synced.warnings;
+                    if let Some(changed) = schedule.drift.handle_sync(synced.written)
+                        && I::OWNS_ITS_KEYS
+                    {
+                        let message = format!("{changed}, which is undone: edit the source of {} instead", self.keys);
+                        input.handle_restored(&message).await;
+                        self.log.warn(message);
+                    }
                 }
                 Err(SyncError::Value(error)) if !has_synced && is_permanent_rejection(&error) => {
                     return Err(error.into());
                 }
                 Err(error) => {
+                    schedule.drift.handle_failed_sync();
                     warning.raise(&self.log, format!("{} is not synced, and is tried again: {error}", self.keys));
                     schedule.sync_by(Instant::now() + backoff.next_delay());
                     if error.is_withheld() {
@@ -167,9 +152,9 @@ impl Source {
         }
     }
 
-    async fn wait_until_due(
+    async fn wait_until_due<I: Input>(
         &self,
-        input: &mut impl Input,
+        input: &mut I,
         changes: &mut Changes,
         schedule: &mut Schedule,
     ) -> Result<(), SyncError> {
@@ -181,6 +166,15 @@ impl Source {
             let event = tokio::select! {
                 () = &mut changed, if may_sync => return Ok(()),
                 () = wait_until(schedule.next()), if schedule.remembers_since.is_some() => return Ok(()),
+                () = wait_until(schedule.drift.due()) => {
+                    if I::OWNS_ITS_KEYS {
+                        return Ok(());
+                    }
+                    if let Some(changed) = schedule.drift.take_changes() {
+                        self.log.warn(format!("{changed}, which the next sync of {} undoes", self.keys));
+                    }
+                    continue;
+                }
                 event = changes.next() => event?,
             };
             match event {
@@ -194,8 +188,8 @@ impl Source {
                         warning.raise(&self.log, format!("{} may be missing in the mesh: {doubt}", self.keys));
                     }
                 }
-                Event::Change(Change::Removed(_)) | Event::Expired(_) => {
-                    schedule.drift.handle_watched(None, Instant::now())
+                Event::Change(Change::Removed(key)) | Event::Expired(key) => {
+                    schedule.drift.handle_removed(&key, Instant::now());
                 }
                 Event::Change(_) => {}
                 Event::Interrupted(error) => {

@@ -18,6 +18,7 @@ use tokio::sync::Semaphore;
 
 use super::quota::{Permit, Quota};
 use super::watches::{ConfigMapChanges, Watches};
+use crate::controllers::events::Events;
 use crate::controllers::writer::Writer;
 
 /// Concurrent requests for whole ConfigMaps. Each takes several times the size of its content.
@@ -97,6 +98,11 @@ impl ConfigMaps {
     /// Sends a merge patch. The caller holds a [`Self::permit`].
     pub(crate) async fn patch(&self, name: &str, patch: Value) -> kube::Result<ConfigMap> {
         self.writer.patch_config_map(&self.namespace, name, patch).await
+    }
+
+    /// Publishes what has happened to a ConfigMap. That needs no permit.
+    pub(crate) fn events(&self) -> &Events {
+        &self.writer.events
     }
 
     /// Waits for a turn to send requests. Keep the permit until the ConfigMap's data is dropped. Meanwhile, don't wait

@@ -17,6 +17,7 @@ use std::convert::Infallible;
 
 use futures::FutureExt;
 use kube::core::ObjectMeta;
+use kube::runtime::events::EventType;
 use overlay_client::{ObjectName, TopicFilter, Values, Version};
 use overlay_files::rollout::State;
 use overlay_files::source::{Input, Snapshot, Source, SyncError};
@@ -28,6 +29,7 @@ use super::config_maps::ConfigMaps;
 use super::quota::Permit;
 use super::stable_copy::state_of;
 use super::watches::ConfigMapChanges;
+use crate::controllers::events;
 use crate::controllers::files::observed::{Observed, Written};
 use crate::controllers::files::plan::{Plan, PlannedConfigMap};
 use crate::controllers::files::timing::{ACCEPTANCE_TIMEOUT, REFUSED_PAUSE};
@@ -91,7 +93,7 @@ pub(crate) async fn keep_written(
     // Without a `ttl`, the values get the longest lifetime that the mesh allows.
     let source = Source { values, keys: feed.destination.clone(), ttl: None, log: log(plan, &feed, observed.clone()) };
     let changes = config_maps.subscribe(&feed.name);
-    let mut input = ConfigMapInput { config_maps, changes, feed: &feed, observed, last_read: None, upload: None };
+    let mut input = ConfigMapInput { config_maps, plan, changes, feed: &feed, observed, last_read: None, upload: None };
     loop {
         // This returns only if the mesh refuses the operator before the first sync. That is normal until the daemons
         // have the configuration that admits the operator.
@@ -123,6 +125,7 @@ fn log(plan: &Plan, feed: &Feed, observed: watch::Sender<Observed>) -> Log {
 /// The input of a `Source`: one ConfigMap, which is read from the API server for each attempt.
 struct ConfigMapInput<'a> {
     config_maps: &'a ConfigMaps,
+    plan: &'a Plan,
     /// The watch of the ConfigMap's metadata. It may lag, so it only says when to read again.
     changes: ConfigMapChanges,
     feed: &'a Feed,
@@ -152,8 +155,8 @@ impl ConfigMapInput<'_> {
 }
 
 impl Input for ConfigMapInput<'_> {
-    // If somebody else overwrites the key, the source writes it again without waiting for an edit.
-    const OWNS_ITS_KEY: bool = true;
+    // If somebody else changes a key, the source writes it again without waiting for an edit.
+    const OWNS_ITS_KEYS: bool = true;
 
     async fn read(&mut self) -> Result<Snapshot, SyncError> {
         self.last_read = None;
@@ -204,6 +207,15 @@ impl Input for ConfigMapInput<'_> {
                 return;
             }
         }
+    }
+
+    async fn handle_restored(&mut self, message: &str) {
+        // The source of a rollout's key reads the stable copy, which users must not edit.
+        let own = self.plan.config_maps.iter().find(|own| own.destination == self.feed.destination);
+        let name = own.map_or(&self.feed.name, |own| &own.name);
+        let note = &format!("ConfigMap {name}: {message}");
+        let notice = events::Notice { type_: EventType::Warning, action: "Restore", reason: "ConfigMapRestored", note };
+        self.config_maps.events().publish(&self.plan.object_reference(), notice).await;
     }
 
     /// Releases the memory of the attempt, and records for the status what was written or why that failed.

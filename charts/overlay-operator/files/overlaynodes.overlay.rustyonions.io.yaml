@@ -613,7 +613,7 @@ spec:
                   tenants:
                     default:
                     - "0"
-                    description: "Tenants whose messages the daemons accept and forward. Each is 0, a UUID, a ULID or 32 hexadecimal digits. 1 to 64 entries. Default: only tenant 0. A change restarts the pods."
+                    description: "Tenants whose messages the daemons accept and forward. Each is 0, a UUID, a ULID or 32 hexadecimal digits. 1 to 64 entries. HTTP requests to a sidecar use tenant 0. Default: only tenant 0. A change restarts the pods."
                     items:
                       maxLength: 36
                       type: string
@@ -5254,7 +5254,7 @@ spec:
                     minimum: 1
                     type: integer
                   maxLifetime:
-                    description: "The maximum lifetime of a value in the key-value store. A value also gets this lifetime if its writer gives none. With amnesia (daemons keep everything in memory), it is at most 720h, which is also the default. Without amnesia, there is no limit by default. Range: 10s to 87600h. A change applies to later writes, without a restart."
+                    description: "The maximum lifetime of a value in the key-value store. A value also gets this lifetime if its writer gives none. With amnesia (daemons keep everything in memory), it is at most 720h, which is also the default. Without amnesia, there is no limit by default. Unless this field is set, the condition ValuesReady warns seven days before a value without a source ends in this way. Range: 10s to 87600h. A change applies to later writes, without a restart."
                     maxLength: 24
                     type: string
                     x-kubernetes-validations:
@@ -5749,17 +5749,18 @@ spec:
                 type: array
               findings:
                 description: >-
-                  The lasting troubles of the mesh's links, zones and values. Each also appears
-                  as a message, in a warning or a condition.
+                  The lasting troubles of the mesh's links, zones, values and ConfigMaps. Each
+                  also appears as a message, in a warning or a condition.
                 items:
                   description: A lasting trouble of a mesh.
                   properties:
                     kind:
                       description: >-
                         Partitioned, which the condition Degraded reports. LinksMissing,
-                        DaemonsLagging, GossipThrottled, ZoneWeakness or ZoneProtectionEnded, which are warnings.
-                        ValuesFull, WrongClock, SourceUnknown, ContentLost or ValuesLost, which the condition
-                        ValuesReady reports. The time of ValuesLost is status.values.lostAt.
+                        DaemonsLagging, GossipThrottled, ZoneWeakness, ZoneProtectionEnded or DoubtfulEntries, which
+                        are warnings. ValuesFull, WrongClock, SourceUnknown, ContentLost, ValuesLost or
+                        ValuesExpiring, which the condition ValuesReady reports. The time of ValuesLost is
+                        status.values.lostAt.
                       type: string
                     problem:
                       description: What is wrong.

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 /// A lasting trouble of a mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Finding {
-    /// Partitioned, which the condition Degraded reports. LinksMissing, DaemonsLagging, GossipThrottled, ZoneWeakness or
-    /// ZoneProtectionEnded, which are warnings. ValuesFull, WrongClock, SourceUnknown, ContentLost,
+    /// Partitioned, which the condition Degraded reports. LinksMissing, DaemonsLagging, GossipThrottled, ZoneWeakness,
+    /// ZoneProtectionEnded or DoubtfulEntries, which are warnings. ValuesFull, WrongClock, SourceUnknown, ContentLost,
     /// ValuesLost or ValuesExpiring, which the condition ValuesReady reports. The time of ValuesLost is
     /// status.values.lostAt.
     #[schemars(with = "String")]
@@ -39,6 +39,8 @@ pub enum FindingKind {
     ZoneWeakness,
     /// The mesh was protected against the loss of a zone, and no longer is.
     ZoneProtectionEnded,
+    /// Programs may misread entries of ConfigMaps that become values.
+    DoubtfulEntries,
     /// Writes of values are refused for lack of capacity.
     ValuesFull,
     /// A daemon refuses writes of values because of its clock.
@@ -67,6 +69,7 @@ impl FindingKind {
             Self::GossipThrottled => "GossipThrottled",
             Self::ZoneWeakness => "ZoneWeakness",
             Self::ZoneProtectionEnded => "ZoneProtectionEnded",
+            Self::DoubtfulEntries => "DoubtfulEntries",
             Self::ValuesFull => "ValuesFull",
             Self::WrongClock => "WrongClock",
             Self::SourceUnknown => "SourceUnknown",

@@ -73,8 +73,8 @@ pub struct OverlayNodeStatus {
     /// Warnings about things that do not stop the mesh, but are probably mistakes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The lasting troubles of the mesh's links, zones and values. Each also appears as a message, in a warning or a
-    /// condition.
+    /// The lasting troubles of the mesh's links, zones, values and ConfigMaps. Each also appears as a message, in a
+    /// warning or a condition.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<Finding>,
     /// The settings in use, including defaults that depend on the profile or the cluster.

@@ -110,6 +110,11 @@ pub(crate) fn a_change_is_in_effect_everywhere_without_a_restart(world: &World) 
     let restored = world.admin().event(NAMESPACE, "OverlayNode", "mesh", "ConfigMapRestored")?;
     ensure!(restored.starts_with("ConfigMap flags: somebody else has changed flags/dark,"), "{restored}");
     wait::until_true("the restored flag", || Ok(get_value(world, "a -c overlay-files", "flags/dark")? == "off"))?;
+    let warnings = |status: &Value| status["warnings"].to_string();
+    wait_for_status(world, "a warning", |status| warnings(status).contains("misread dark in ConfigMap flags"))?;
+    world.admin().event(NAMESPACE, "OverlayNode", "mesh", "DoubtfulEntries")?;
+    apply_config_map(world, "flags", json!({ "dark": "false" }))?;
+    wait_for_status(world, "no warning", |status| !warnings(status).contains("misread"))?;
     // The operator brings these keys back, so they hold up no restart.
     wait_for_status(world, "all keys to have a source", |status| status["values"]["hasKeysWithoutSource"] == false)
 }

@@ -55,6 +55,18 @@ fn a_flag_of_a_config_map_is_json() -> Result<()> {
 }
 
 #[test]
+fn entries_that_programs_may_misread_are_named() -> Result<()> {
+    let mesh = Mesh::start(&manifests("{as-file.json: broken}", "{dark: 'False', fine: 'false', limits.json: '1'}"))?;
+    wait::until_text("warning: ConfigMap flags: dark: it looks like a flag", || Ok(mesh.operator.log()))?;
+    mesh.ready()?;
+    mesh.edit(&manifests("{as-file.json: broken}", "{dark: 'true', fine: 'false', limits.json: '1,'}"))?;
+    wait::until_text("warning: ConfigMap flags: limits.json: it is not valid JSON", || Ok(mesh.operator.log()))?;
+    let log = mesh.operator.log();
+    ensure!(!log.contains("fine") && !log.contains("as-file.json"), "{log}");
+    Ok(())
+}
+
+#[test]
 fn the_changes_of_others_are_undone_and_named() -> Result<()> {
     let mesh = Mesh::start(&manifests("{a.txt: one}", "{dark: light, gone: x, same: x}"))?;
     let socket = &mesh.ready()?[0].socket;

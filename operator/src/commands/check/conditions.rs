@@ -53,7 +53,7 @@ pub(super) fn conditions(node: &OverlayNode, status: &OverlayNodeStatus, now: Ti
     }
 }
 
-/// Reports the findings about links and zones, during which `Ready` may be true.
+/// Reports the findings about links, zones and the entries of ConfigMaps, during which `Ready` may be true.
 pub(super) fn findings(node: &OverlayNode, status: &OverlayNodeStatus, report: &mut Report) {
     for finding in status.findings.iter().filter(|finding| !finding.kind.is_about_values()) {
         // A partition lacks a remedy if nothing points to its cause.

@@ -250,8 +250,9 @@ async fn publish(plan: &Plan, mut observed: watch::Receiver<Observed>, mut outle
 
 /// Whether each source, survey and watch of pods has delivered its first result.
 fn has_all_first_results(plan: &Plan, observed: &Observed) -> bool {
-    let has_tried = |source: &SourceState| source.written.is_some() || source.failure.is_some();
-    plan.config_maps.iter().all(|config_map| observed.sources.get(&config_map.destination).is_some_and(has_tried))
+    plan.config_maps
+        .iter()
+        .all(|config_map| observed.sources.get(&config_map.destination).is_some_and(SourceState::has_tried))
         && plan.followed_keys().into_iter().all(|key| observed.keys.contains_key(key))
         && observed.pods.len() == plan.applications.len()
 }

@@ -95,6 +95,7 @@ async fn publish_news(events: &Events, node: &OverlayNode, facts: &Facts<'_>, wa
             WarningKind::Spec => "DoubtfulSpec",
             WarningKind::NewCopyNeeded => "NewCopyNeeded",
             WarningKind::ZoneProtectionEnded => "ZoneProtectionEnded",
+            WarningKind::DoubtfulEntries => "DoubtfulEntries",
             // A trouble gets one event above, even if its message changes.
             WarningKind::Links => continue,
         };

@@ -26,6 +26,7 @@ pub(super) enum WarningKind {
     /// A [trouble between daemons](super::links::LinkTrouble).
     Links,
     ZoneProtectionEnded,
+    DoubtfulEntries,
 }
 
 impl WarningKind {
@@ -35,6 +36,7 @@ impl WarningKind {
             FindingKind::LinksMissing | FindingKind::DaemonsLagging | FindingKind::GossipThrottled => Some(Self::Links),
             FindingKind::ZoneWeakness => Some(Self::Spec),
             FindingKind::ZoneProtectionEnded => Some(Self::ZoneProtectionEnded),
+            FindingKind::DoubtfulEntries => Some(Self::DoubtfulEntries),
             _ => None,
         }
     }
@@ -69,6 +71,7 @@ pub(super) fn status_and_warnings(facts: &Facts<'_>) -> (OverlayNodeStatus, Vec<
     set_files(&mut status, facts);
     status.findings = facts.link_troubles().into_values().cloned().collect();
     status.findings.extend(zone_finding);
+    status.findings.extend(facts.files.status.doubtful_entries.clone());
     status.findings.extend(facts.value_findings());
     let warnings = warnings(facts, &status.findings);
     status.warnings = warnings.iter().map(|warning| warning.message.clone()).collect();

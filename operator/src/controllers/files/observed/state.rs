@@ -79,6 +79,13 @@ pub(crate) struct SourceState {
     pub(crate) doubt: Option<String>,
 }
 
+impl SourceState {
+    /// Whether an attempt has succeeded or failed.
+    pub(crate) fn has_tried(&self) -> bool {
+        self.written.is_some() || self.failure.is_some()
+    }
+}
+
 /// One version of a ConfigMap in the mesh.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Written {
@@ -91,6 +98,8 @@ pub(crate) struct Written {
     pub(crate) is_immutable: bool,
     /// The hash of each written value, by its key.
     pub(crate) contents: BTreeMap<String, ObjectName>,
+    /// Under a prefix, the entries that readers would not get as they were meant, each with the cause.
+    pub(crate) doubtful_entries: BTreeMap<String, String>,
     /// The [`Version`] that the survey showed for each key just before this write. A `Version` identifies a write to
     /// the mesh, so it changes even if the files stay the same.
     pub(crate) replaced: BTreeMap<TopicFilter, Version>,

@@ -18,6 +18,7 @@
 //! | `key_value` | decides whether the mesh shows the operator's last write, before which no report counts |
 //! | `counts`, `file` | combine the results above into one item of `status.files` |
 //! | `rollout` | adds the state of a canary rollout to one item of `status.configMaps` |
+//! | `entries` | names the entries of ConfigMaps that programs may misread |
 //! | `summary` | assembles both lists as a `FilesStatus` |
 //! | `condition`, `events` | derive the condition `FilesApplied` and the events |
 //! | `pacing` | decides when a new status is published |
@@ -31,6 +32,7 @@ mod key_value;
 mod counts;
 mod file;
 mod rollout;
+mod entries;
 pub(super) mod summary;
 mod condition;
 mod events;

@@ -173,7 +173,7 @@ mod tests {
             behind: Vec::new(),
             warnings: Vec::new(),
         };
-        FilesStatus { config_maps: Vec::new(), files: vec![file] }
+        FilesStatus { files: vec![file], ..FilesStatus::default() }
     }
 
     /// The statuses that are published, if one is taken after each `interval`.

@@ -5,10 +5,13 @@
 use k8s_openapi::jiff::Timestamp;
 use overlay_client::TopicFilter;
 
+use super::entries;
 use super::file::file_status;
 use super::key_value::NO_ANSWER;
 use super::rollout::with_rollout;
-use crate::api::{ConfigMapState, ConfigMapStatus, FileState, FileStatus, OverlayNodeStatus, RolloutStatus};
+use crate::api::{
+    ConfigMapState, ConfigMapStatus, FileState, FileStatus, Finding, FindingKind, OverlayNodeStatus, RolloutStatus,
+};
 use crate::controllers::files::observed::Observed;
 use crate::controllers::files::plan::{Plan, PlannedConfigMap};
 
@@ -17,6 +20,8 @@ use crate::controllers::files::plan::{Plan, PlannedConfigMap};
 pub(crate) struct FilesStatus {
     pub config_maps: Vec<ConfigMapStatus>,
     pub files: Vec<FileStatus>,
+    /// The item of `status.findings` about entries that programs may misread.
+    pub doubtful_entries: Option<Finding>,
 }
 
 impl FilesStatus {
@@ -42,7 +47,8 @@ impl FilesStatus {
             let last_change = previous.file(key).and_then(|file| file.last_change.as_ref());
             file_status(plan, key, observed, last_change, now)
         });
-        let mut status = Self { config_maps: config_maps.collect(), files: files.collect() };
+        let doubtful_entries = entries::finding(plan, observed, previous.doubtful_entries.as_ref());
+        let mut status = Self { config_maps: config_maps.collect(), files: files.collect(), doubtful_entries };
         if observed.has_lookup_failed {
             status.name_failed_lookup();
         }
@@ -71,10 +77,13 @@ impl FilesStatus {
         self.config_map(planned)?.rollout.as_ref()
     }
 
-    /// Copies both lists from a stored status.
+    /// Copies it from a stored status.
     pub(crate) fn of(status: Option<&OverlayNodeStatus>) -> Self {
-        let copy =
-            |status: &OverlayNodeStatus| Self { config_maps: status.config_maps.clone(), files: status.files.clone() };
+        let copy = |status: &OverlayNodeStatus| Self {
+            config_maps: status.config_maps.clone(),
+            files: status.files.clone(),
+            doubtful_entries: status.finding(FindingKind::DoubtfulEntries).cloned(),
+        };
         status.map(copy).unwrap_or_default()
     }
 

@@ -21,7 +21,7 @@ use kube::runtime::events::EventType;
 use overlay_client::{ObjectName, TopicFilter, Values, Version};
 use overlay_files::rollout::State;
 use overlay_files::source::{Input, Snapshot, Source, SyncError};
-use overlay_files::{Log, Notice};
+use overlay_files::{Log, Notice, file_warning};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -189,12 +189,19 @@ impl Input for ConfigMapInput<'_> {
 
         // Under a prefix, each file is a value with its own hash. The hash for a single key comes with the result.
         let mut contents = BTreeMap::new();
+        let mut doubtful_entries = BTreeMap::new();
         if let Some(prefix) = self.feed.destination.prefix() {
-            contents.extend(files.iter().map(|(name, bytes)| (format!("{prefix}{name}"), ObjectName::of(bytes))));
+            for (name, bytes) in &files {
+                contents.insert(format!("{prefix}{name}"), ObjectName::of(bytes));
+                if let Some(cause) = file_warning(name.as_ref(), bytes) {
+                    doubtful_entries.insert(name.clone(), cause);
+                }
+            }
         }
         // Remember which writes this one replaces. As long as the mesh still shows those, the status knows that the
         // pods' reports are not about this write, even if the files are the same.
-        self.last_read = Some(Written { stamp, is_immutable, contents, replaced: self.surveyed_versions() });
+        self.last_read =
+            Some(Written { stamp, is_immutable, contents, doubtful_entries, replaced: self.surveyed_versions() });
         self.upload = Some(upload);
         Snapshot::of_files(files)
     }

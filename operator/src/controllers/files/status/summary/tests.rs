@@ -57,6 +57,7 @@ fn observed(followers: Vec<FollowerStatus>) -> Observed {
         is_immutable: false,
         contents: [("conf".to_owned(), NEW)].into(),
         replaced: [(key(), version(1))].into(),
+        ..Written::default()
     };
     let surveyed =
         KeyStatus { key: "conf".to_owned(), content: Some(NEW), version: Some(version(2)), doubt: None, followers };
@@ -343,4 +344,26 @@ fn without_notify_the_programs_are_unasked() {
         plan.applications[0].entries[0].notify = notify;
         assert_eq!(first_status(&plan, &observed).files[0].unasked, unasked);
     }
+}
+
+#[test]
+fn doubtful_entries_are_named_until_they_are_corrected() {
+    let prefix: TopicFilter = "flags/*".parse().unwrap();
+    let flags = PlannedConfigMap { name: "flags".to_owned(), destination: prefix.clone(), rollout: None };
+    let plan = Plan { config_maps: vec![flags], ..plan() };
+    let compute = |entries: &[(&str, &str)], previous: &FilesStatus| {
+        let doubtful_entries = entries.iter().map(|&(name, cause)| (name.to_owned(), cause.to_owned())).collect();
+        let written = Some(Written { doubtful_entries, ..Written::default() });
+        let sources = [(prefix.clone(), SourceState { written, ..SourceState::default() })].into();
+        FilesStatus::compute(&plan, &Observed { sources, ..Observed::default() }, previous, Timestamp::UNIX_EPOCH)
+    };
+
+    let named = compute(&[("a", "no flag"), ("b.json", "no JSON"), ("c", "no flag")], &FilesStatus::default());
+    let problem = "programs may misread b.json in ConfigMap flags (no JSON); a, c in ConfigMap flags (no flag)";
+    assert_eq!(named.doubtful_entries.as_ref().unwrap().problem, problem);
+    assert_eq!(named.config_maps[0].state, ConfigMapState::Written);
+
+    let of_new_leader = FilesStatus::unknown(&plan, &named, "connecting");
+    assert_eq!(of_new_leader.doubtful_entries, named.doubtful_entries);
+    assert_eq!(compute(&[], &named).doubtful_entries, None);
 }

@@ -49,6 +49,13 @@ impl Gap {
         self.topic.as_deref().is_none_or(|own| own == topic)
     }
 
+    /// The messages on its topics that were sent by a certain time.
+    fn messages_sent_by(&self, sent_by: u64, truth: &GroundTruth) -> Vec<MessageIndex> {
+        let is_meant =
+            |message: &Message| self.concerns(message.topic) && message.sent_at.is_some_and(|at| at <= sent_by);
+        (0..truth.messages.len()).filter(|index| is_meant(&truth.messages[*index])).collect()
+    }
+
     /// Whether it came while only a daemon that was cut off could have this message.
     fn covers_hidden(&self, message: &Message) -> bool {
         let was_sent = message.sent_at.is_some_and(|at| at <= self.at);
@@ -259,13 +266,15 @@ impl Checker {
     pub(super) fn handle_gap(&mut self, topic: Option<String>, missed: u64, now: u64, truth: &mut GroundTruth) {
         self.check_completeness(now, truth);
         let gap = Gap { at: now, topic, missed, separation: truth.separation(now) };
-        let mut lost = self.lost_messages(&gap, truth);
+        let lost = self.lost_messages(&gap, truth);
         if let Some(resumed_at) = self.subscription.resumed_by_time_at.take() {
-            let is_earlier =
-                |message: &Message| gap.concerns(message.topic) && message.sent_at.is_some_and(|at| at <= resumed_at);
-            lost.extend((0..truth.messages.len()).filter(|index| is_earlier(&truth.messages[*index])));
+            self.reported.extend(gap.messages_sent_by(resumed_at, truth));
         } else {
             assert!(self.has_cause(&gap, &lost, truth), "{now}: {} gets a gap without a cause: {gap:?}", self.name);
+        }
+        // A feed with short positions gets messages again. A reader that may have forgotten one gets a gap in its place.
+        if truth.has_too_many_origins() && self.response.has_overflowed() {
+            self.reported.extend(gap.messages_sent_by(now, truth));
         }
         assert!(self.topics.iter().any(|topic| gap.concerns(topic)), "{now}: {} gets a foreign {gap:?}", self.name);
         truth.coverage.gaps += 1;

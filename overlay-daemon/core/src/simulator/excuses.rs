@@ -73,9 +73,9 @@ impl GroundTruth {
         // Normally only later messages can evict this one. But a log gets the messages of a disturbance in any order,
         // so all that were sent since the disturbance began count too.
         let mut evictors_since = message.disturbed_since.unwrap_or(sent_at).min(sent_at);
-        // A daemon that starts logs a new message before the history that it fetches.
-        if self.started_at.iter().any(|at| (*at..*at + DELAY_MS).contains(&sent_at)) {
-            evictors_since = evictors_since.min(sent_at.saturating_sub(self.retention.ms));
+        // So does a daemon that starts, with the history that it fetches and the first messages that it accepts.
+        if let Some(started_at) = self.started_at.iter().find(|at| sent_at < *at + DELAY_MS) {
+            evictors_since = evictors_since.min(started_at.saturating_sub(self.retention.ms));
         }
         if filled_since.is_some_and(|since| evictors_since <= since + DELAY_MS) {
             return Some(Loss::Evicted);

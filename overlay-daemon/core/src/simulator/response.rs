@@ -87,6 +87,11 @@ impl Response {
         self.has_gone_back
     }
 
+    /// Whether it has had more flows than the subscriber's table holds.
+    pub(super) fn has_overflowed(&self) -> bool {
+        self.flows.len() > self.max_flows
+    }
+
     /// Whether the table, which evicts the flow that was used least recently, may have lost this one.
     fn may_have_evicted(&self, nonce: u64, arrival: Arrival) -> bool {
         let Some(index) = self.flows.iter().position(|(flow, _)| *flow == nonce) else { return false };

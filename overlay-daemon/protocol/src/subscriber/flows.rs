@@ -33,8 +33,7 @@ pub(super) struct FlowMessage<'a> {
     pub(super) skips: u32,
     /// The number that its origin gave it, if the daemon has sent that.
     pub(super) serial: Option<Serial>,
-    /// Whether the subscription's position has counts. Without them, resuming brings old messages as a matter of
-    /// course.
+    /// Whether the subscription's position has counts.
     pub(super) is_counted: bool,
 }
 
@@ -43,7 +42,7 @@ pub(super) struct FlowMessage<'a> {
 pub(super) struct Past {
     was_current: bool,
     /// Whether a cut may have kept earlier messages of a flow from its daemon.
-    was_cut_off: bool,
+    pub(super) was_cut_off: bool,
 }
 
 impl Past {
@@ -82,11 +81,10 @@ impl Flow {
     }
 
     /// Notes a further message, and returns how it follows those before it. `restarted` is from [`Self::begin`].
-    pub(super) fn advance(&mut self, restarted: Self, message: FlowMessage<'_>, past: Past) -> Novelty {
-        let FlowMessage { number, skips, is_counted, .. } = message;
+    pub(super) fn advance(&mut self, restarted: Self, message: FlowMessage<'_>) -> Novelty {
+        let FlowMessage { number, skips, .. } = message;
         let last_owed = number.saturating_sub(1).saturating_sub(skips.into());
-        let may_be_owed = is_counted || past.was_cut_off;
-        if number < self.complete_from && may_be_owed {
+        if number < self.complete_from {
             // It was neither delivered nor reported, and delivering it now would break the publisher's order. This one
             // gap stands for all earlier messages.
             self.complete_from = 0;
@@ -143,6 +141,17 @@ impl Flows {
         self.past.handle_doubt(cause);
     }
 
+    /// The subscription resumes without counts, and asks for a little more history than at first. So it drops messages
+    /// from before the beginnings of its flows, unless a cut may have held those up.
+    pub(super) fn handle_resumption_by_time(&mut self) {
+        if self.past.was_cut_off {
+            return;
+        }
+        for (_, flow) in &mut self.flows {
+            flow.complete_from = 0;
+        }
+    }
+
     /// Notes a gap that came from upstream, so that the same messages are not reported again. None stands for any
     /// topic.
     pub(super) fn handle_gap(&mut self, gap_topic: Option<&Topic>) {
@@ -158,7 +167,7 @@ impl Flows {
         let key = (message.publisher, message.topic.clone());
         let restarted = Flow::begin(message, self.past);
         if let Some(flow) = self.flows.get_mut(&key) {
-            return flow.advance(restarted, message, self.past);
+            return flow.advance(restarted, message);
         }
         self.flows.put(key, restarted);
         self.bytes += flow_bytes(message.topic);

@@ -62,6 +62,9 @@ impl Reader {
     /// Goes on in another buffer, at a place that was found for [`Self::position`]. It is behind until it has read what
     /// is there already.
     pub fn resume(&mut self, point: JoinPoint, now: u64) {
+        if self.point.cursor.state.position.counts.is_none() {
+            self.flows.handle_resumption_by_time();
+        }
         self.point = point;
         self.doubt.get_or_insert(Doubt { cause: Cause::Behind, since_unix_ms: now });
         self.update_doubt();
@@ -208,6 +211,10 @@ impl Reader {
         wants: impl Fn(&Topic) -> bool,
         counter: &ByteCounter,
     ) -> Option<Item<T>> {
+        let has_feed_resumed_by_time = entry.repeats.is_some() && entry.state.position.counts.is_none();
+        if has_feed_resumed_by_time {
+            self.flows.handle_resumption_by_time();
+        }
         let item = match self.needed_item(entry, wants) {
             None => None,
             Some(Item::Gap { missed, topic }) => {

@@ -134,6 +134,16 @@ impl ReaderFlows {
         self.past.handle_doubt(cause);
     }
 
+    /// See [`Flows::handle_resumption_by_time`](super::flows::Flows::handle_resumption_by_time).
+    pub(super) fn handle_resumption_by_time(&mut self) {
+        if self.past.was_cut_off {
+            return;
+        }
+        for slot in &mut self.slots {
+            slot.complete_for = ALL;
+        }
+    }
+
     /// Notes a gap that came from the feed, so that the same messages are not reported again. None stands for any topic.
     pub(super) fn handle_gap(&mut self, gap_topic: Option<&Topic>) {
         for slot in &mut self.slots {
@@ -155,7 +165,7 @@ impl ReaderFlows {
             }
         };
         let mut flow = slot.flow();
-        let novelty = flow.advance(restarted, record.message(), self.past);
+        let novelty = flow.advance(restarted, record.message());
         let last = if novelty == Novelty::New {
             Arc::clone(record)
         } else if flow.last == slot.last.number {

@@ -132,6 +132,9 @@ impl SubscriptionState {
         if let Some(start @ (Start::Now | Start::Since(_))) = &self.start {
             self.watermark = Watermark::new(start.age_ms(time), time);
         }
+        if self.position.counts.is_none() {
+            self.flows.handle_resumption_by_time();
+        }
         self.stream = Some(Stream {
             daemon,
             reassembly: Reassembly::default(),

@@ -41,8 +41,8 @@ struct RequestedStart {
     counts: Option<Counts>,
     /// The last message that this same daemon delivered to it.
     after: Option<MessageId>,
-    /// Whether it has asked for history by time, so that a lack of history is a gap.
-    wants_history: bool,
+    /// Without counts and without a message, it gets a gap for what was published since then and is gone.
+    needed_since: Millis,
 }
 
 /// What a subscription is sent.
@@ -114,7 +114,10 @@ impl Cursor {
         let wants_only_new_messages = counts.is_none() && since_ms.is_none() && after.is_none();
         let begins_now = wants_only_new_messages && !ledger.is_starting();
         let memory = counts.as_ref().map_or(0, |counts| COUNTS_BASE_BYTES + BYTES_PER_COUNT * counts.len() as u64);
-        let start = RequestedStart { counts, after, wants_history: since_ms.is_some() };
+        let since = now.before(since_ms.unwrap_or(0));
+        // A client asks for `START_DELAY_MS` more history than it needs. A loss within that margin is no gap.
+        let needed_since = since.after(if since_ms.is_some() { START_DELAY_MS } else { 1 });
+        let start = RequestedStart { counts, after, needed_since };
         let mut cursor = Self {
             tenant,
             topics,
@@ -123,7 +126,7 @@ impl Cursor {
             awaits_origins_since,
             next: cx.log.end(),
             next_offer: cx.log.end(),
-            selection: Selection { since: now.before(since_ms.unwrap_or(0)), ..Selection::default() },
+            selection: Selection { since, ..Selection::default() },
             pending_gaps: Vec::new(),
             reporter: is_resumable.then(ProgressReporter::default),
             is_draining: false,
@@ -168,7 +171,7 @@ impl Cursor {
         if ledger.is_starting() || (ledger.may_lack_retirements(now) && start.counts.is_some()) {
             return;
         }
-        let RequestedStart { counts, after, wants_history } = std::mem::take(start);
+        let RequestedStart { counts, after, needed_since } = std::mem::take(start);
         self.phase = Phase::Behind { unread: 0, is_slow: false };
         self.next_offer = log.end();
 
@@ -187,9 +190,8 @@ impl Cursor {
             (None, Some(last)) => self.begin_after(last, Counts::default(), ledger),
             (None, None) => {
                 self.next = log.position_at(self.selection.since);
-                if wants_history {
-                    self.report_missing_history(ledger);
-                }
+                // Even a subscription to new messages may have waited for longer than the mesh keeps them.
+                self.add_gaps(ledger.positions().gone_since(needed_since, &self.topics));
             }
         }
     }
@@ -235,13 +237,6 @@ impl Cursor {
         self.selection.covered = counts;
         self.selection.losses_from = log.end();
         self.add_gaps(resumption.gaps);
-    }
-
-    /// Queues gaps for the messages that the subscription has asked for by time, and that are gone.
-    fn report_missing_history(&mut self, ledger: &Ledger) {
-        // The client asks for `START_DELAY_MS` more history than it needs. A loss within that margin is no gap.
-        let needed_since = self.selection.since.after(START_DELAY_MS);
-        self.add_gaps(ledger.positions().gone_since(needed_since, &self.topics));
     }
 }
 

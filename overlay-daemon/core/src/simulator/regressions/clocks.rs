@@ -9,7 +9,7 @@ use super::super::ground_truth::Gaps;
 use super::super::network::Host;
 use super::super::publisher::SMALL;
 use super::super::world::{At, World};
-use super::mesh;
+use super::{is_starting, mesh, with_retention};
 
 const HOUR_MS: u32 = 3_600_000;
 const DAEMONS: [Host; 3] = [0, 1, 2];
@@ -64,6 +64,21 @@ fn a_subscription_does_not_take_its_time_from_a_feed_that_is_older_than_a_step_o
     publish_and_heal(&mut world, publisher);
     assert_cause(&mut world, [id], None);
     assert_got(&mut world, [id], 1);
+}
+
+#[test]
+fn a_subscription_to_new_messages_that_waits_for_a_start_longer_than_the_history_gets_a_gap() {
+    let mut world = started(with_retention(mesh(DAEMONS.len(), Gaps::Allowed), 10_000));
+    let publisher = world.add_publisher("news", At::Only(1), None);
+    world.stop(0);
+    world.cut(&[0], &[1, 2]);
+    world.start(0);
+    let id = world.add_library_application(NEWS, At::Only(0));
+    world.run_until("the daemon answers", |world| world.application_ref(id).has_begun());
+    assert!(is_starting(&world, 0));
+    publish_and_heal(&mut world, publisher);
+    assert_cause(&mut world, [id], None);
+    assert_got_with_gap(&mut world, [id], 0);
 }
 
 #[test]

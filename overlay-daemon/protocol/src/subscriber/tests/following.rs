@@ -156,24 +156,27 @@ fn the_position_passes_a_message_only_when_it_is_handed_out() {
 fn each_message_comes_once_or_is_reported_once() {
     // The empty text is no valid topic, so `gap("")` is a gap on any topic.
     let gap = |topic: &str| Record::Gap { missed: 0, topic: topic.parse().ok() };
-    // The last column is what a subscription hands out without counts, if that differs.
-    for (records, expected, expected_uncounted) in [
-        (vec![message(5), message(6), message(5), message(9), message(7)], "5 6 gap2 9", None),
-        (vec![message(1), gap("news"), message(4), message(6)], "1 gap0 4 gap1 6", None),
-        (vec![message(1), gap(""), message(2), message(4)], "1 gap0 2 gap1 4", None),
-        (vec![message(1), gap("other"), message(4)], "1 gap0 gap2 4", None),
-        (vec![message(5), message(3), message(4), message(6)], "5 gap0 6", Some("5 6")),
-        (vec![message(1), gap(""), message(4), message(3)], "1 gap0 4 gap0", Some("1 gap0 4")),
+    for (records, expected) in [
+        (vec![message(5), message(6), message(5), message(9), message(7)], "5 6 gap2 9"),
+        (vec![message(1), gap("news"), message(4), message(6)], "1 gap0 4 gap1 6"),
+        (vec![message(1), gap(""), message(2), message(4)], "1 gap0 2 gap1 4"),
+        (vec![message(1), gap("other"), message(4)], "1 gap0 gap2 4"),
+        (vec![message(5), message(3), message(4), message(6)], "5 gap0 6"),
+        (vec![message(1), gap(""), message(4), message(3)], "1 gap0 4 gap0"),
     ] {
         assert_eq!(send(&mut current(), &records, 0), expected);
-        assert_eq!(send(&mut uncounted(Start::Now), &records, 0), expected_uncounted.unwrap_or(expected));
+        assert_eq!(send(&mut uncounted(Start::Now), &records, 0), expected);
     }
 }
 
 #[test]
-fn without_counts_an_earlier_message_is_a_gap_if_a_cut_may_have_held_it_up() {
-    let records = [progress(Some(Cause::Partition), Reached::Unchanged), message(5), message(4), message(6)];
-    assert_eq!(send(&mut uncounted(Start::Now), &records, 0), "5 gap0 6");
+fn after_resuming_by_time_an_earlier_message_is_history_unless_a_cut_may_have_held_it_up() {
+    for (cause, expected) in [(Cause::Behind, "6"), (Cause::Partition, "gap0 6")] {
+        let mut subscription = uncounted(Start::Since(1_000));
+        assert_eq!(send(&mut subscription, &[progress(Some(cause), Reached::Unchanged), message(5)], 0), "5");
+        connect(&mut subscription, Some(Incarnation(2)), &progress(Some(Cause::Behind), Reached::Unchanged), 0);
+        assert_eq!(send(&mut subscription, &[message(4), message(5), message(6)], 0), expected);
+    }
 }
 
 #[test]

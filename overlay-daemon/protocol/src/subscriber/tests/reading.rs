@@ -275,6 +275,21 @@ fn a_reader_that_owes_a_gap_is_behind_and_keeps_its_position_until_it_has_handed
 }
 
 #[test]
+fn a_reader_without_counts_reports_an_earlier_message_that_its_feed_has_taken_for_new() {
+    let uncounted = Position::uncounted(EPOCH, None);
+    let mut buffer = Buffer::new(uncounted.clone(), PARTITION, 1 << 20);
+    buffer.advance(None, uncounted.clone(), None, EPOCH);
+    let mut reader = Reader::new(buffer.seek_head(), MAX_FLOWS, EPOCH);
+    for number in [24, 22] {
+        let publisher = PublisherId([1; 16]);
+        let item =
+            Item::Message { publisher, topic: news(), number, serial: None, skips: 0, is_repeat: false, body: () };
+        buffer.advance(Some((item, 0)), uncounted.clone(), None, EPOCH);
+    }
+    assert_eq!(read_all(&mut reader, &buffer), "1 gap");
+}
+
+#[test]
 fn a_gap_keeps_its_count_only_for_a_reader_that_is_not_ahead_of_its_feed() {
     for (reader_count, feed_count, expected) in [(0, 0, 3), (5, 1, 0), (5, 5, 3)] {
         let mut buffer = feed(&[(1, 0)]);

@@ -35,6 +35,10 @@ proptest! {
                     subscription.handle_gap(None);
                     reader.handle_gap(None);
                 }
+                2 => {
+                    subscription.handle_resumption_by_time();
+                    reader.handle_resumption_by_time();
+                }
                 _ => {
                     let serial = origin.map(|origin| serial(origin, number));
                     let message = FlowMessage { serial, is_counted, ..in_flow(publisher, &topic, number) };

@@ -99,8 +99,7 @@ type payload struct {
 func (p *payload) decodeMember(d *decoder, name []byte) {
 	switch string(name) {
 	case "data":
-		// The application may keep one value of a long list.
-		p.Data = bytes.Clone(d.raw())
+		p.Data = slices.Clip(d.raw())
 	case "data_base64":
 		decoded, err := base64.StdEncoding.AppendDecode([]byte{}, d.textBytes())
 		p.Base64 = decoded

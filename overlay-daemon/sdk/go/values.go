@@ -1,6 +1,7 @@
 package overlay
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"fmt"
@@ -62,6 +63,8 @@ func (e *entry) decodeMember(d *decoder, name []byte) {
 
 // inlineValue needs an entry that has no Object.
 func (e *entry) inlineValue() Value {
+	// A value that the application keeps must not hold on to the whole list.
+	e.Data = bytes.Clone(e.Data)
 	return Value{e.bytes(e.ContentType), cmp.Or(e.ContentType, "application/octet-stream"), e.Version, parseEnd(e.Expires)}
 }
 

@@ -6,7 +6,7 @@ import time
 
 from ._http import Address, Response, ResponseReader
 from ._process import delaying_forks
-from ._tcp import READ_BYTES, Socket
+from ._tcp import LARGE_READ, SMALL_READ, Socket
 
 
 class _Tls:
@@ -27,7 +27,7 @@ class _Tls:
                 # The last message goes out with the first request.
                 return
             await socket.send(self._outgoing.read(), deadline)
-            data = await socket.receive(deadline)
+            data = await socket.receive(SMALL_READ, deadline)
             if not data:
                 raise ConnectionError("the sidecar has closed the connection during the handshake of TLS")
             self._incoming.write(data)
@@ -41,7 +41,7 @@ class _Tls:
         self._incoming.write(data)
         records = []
         with delaying_forks(), contextlib.suppress(ssl.SSLWantReadError):
-            while record := self._session.read(READ_BYTES):
+            while record := self._session.read(SMALL_READ):
                 records.append(record)
             self.has_ended = True
         return b"".join(records)
@@ -68,12 +68,12 @@ class Channel:
         with contextlib.suppress(BrokenPipeError, ConnectionResetError):
             await self.socket.send(self._tls.encrypt(request) if self._tls else request, deadline)
         while not reader.has_head:
-            self.feed(await self.socket.receive(deadline))
+            self.feed(await self.socket.receive(SMALL_READ, deadline))
         response = reader.response
         if is_stream and response.is_success:
             return response
         while not reader.is_complete:
-            self.feed(await self.socket.receive(deadline))
+            self.feed(await self.socket.receive(LARGE_READ, deadline))
         response.content = reader.take_body()
         self.last_used = time.monotonic()
         return response

@@ -13,6 +13,7 @@ PACK = "application/vnd.rustyonions.overlay.pack+json"
 
 # The sidecar delivers JSON as Base64 if it has more than 63 levels, and a pack is one of them.
 _MAX_DEPTH = 62
+_ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"))
 _STRING = re.compile(rb'"[^"\\]*(?:\\.[^"\\]*)*"')
 _BEYOND_DOUBLE = re.compile(rb"\d{309}")
 
@@ -29,7 +30,7 @@ def encode(data: object) -> tuple[bytes, str]:
 def encode_json(data: object) -> bytes:
     """Raises ValueError for JSON that not every subscriber could read."""
     try:
-        body = json.dumps(data, allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode()
+        body = _ENCODER.encode(data).encode()
     except RecursionError:
         raise ValueError(f"JSON may have at most {_MAX_DEPTH} levels") from None
     if len(body) <= 2 * _MAX_DEPTH:

@@ -101,12 +101,12 @@ class ResponseReader:
             raise ConnectionError("a response has no request")
 
     def on_status(self, phrase: bytes) -> None:
-        self.response.reason_phrase += phrase.decode(errors="replace")
+        self.response.reason_phrase += phrase.decode("utf-8", "replace")
 
     def on_header(self, name: bytes, value: bytes) -> None:
         headers = self.response.headers
         title = name.title().decode()
-        text = value.strip().decode(errors="replace")
+        text = value.decode("utf-8", "replace").rstrip()
         headers[title] = f"{headers[title]}\n{text}" if title in headers else text
 
     def on_headers_complete(self) -> None:

@@ -5,7 +5,7 @@ import time
 from collections import deque
 
 from ._channel import Channel
-from ._tcp import READ_BYTES
+from ._tcp import LARGE_READ, SMALL_READ
 
 # A reader is current for so long after the stamp of its last line, and reconnects after so long without a byte. The
 # sidecar sends at least one line each second.
@@ -56,7 +56,7 @@ class Inbox:
         while not self.has_line():
             if self.end:
                 raise self.end
-            self._add(await self._channel.socket.receive(time.monotonic() + SILENCE))
+            self._add(await self._channel.socket.receive(SMALL_READ, time.monotonic() + SILENCE))
 
     def take(self) -> tuple[str, float]:
         """Returns a line that is waiting, and its stamp. It doesn't wait for the sidecar."""
@@ -76,7 +76,7 @@ class Inbox:
             # This thread may lose the processor at any point, so the time must be from before the read.
             now = time.monotonic()
             try:
-                data = self._channel.socket.receive_now()
+                data = self._channel.socket.receive_now(LARGE_READ)
             except OSError as error:
                 self.end = error
                 break
@@ -94,7 +94,7 @@ class Inbox:
 
     def _note_slow_round(self, last_size: int, last_began: float) -> None:
         """Among busy threads, each system call takes so long that a read of a lively topic always returns something."""
-        if last_size == READ_BYTES:
+        if last_size == LARGE_READ:
             self._drains.clear()
             return
         self._drains.append(last_began)

@@ -100,6 +100,6 @@ def _is_fresh(channel: Channel) -> bool:
         return False
     # All that can arrive on an idle connection is its end.
     try:
-        return channel.socket.receive_now() is None
+        return channel.socket.receive_now(1) is None
     except OSError:
         return False

@@ -10,7 +10,6 @@ import time
 import weakref
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from pathlib import Path
 from typing import Any, Protocol
 
 from ._channel import Channel
@@ -19,6 +18,7 @@ from ._http import Address, Response
 from ._pool import Pool
 from ._process import PerProcess, warn
 from ._tcp import AsyncSocket, BlockingSocket, complete
+from ._token import Token, TokenError
 
 # Default timeouts, in seconds. That of a read allows for the 4 s in which the sidecar looks for a daemon.
 TIMEOUT = 30.0
@@ -57,11 +57,7 @@ class ForkError(OverlayError):
     """A request has begun before a fork. Under gevent and eventlet, its caller goes on in the child too."""
 
 
-class _TokenError(OSError):
-    """There is no usable token. The request is repeated, because the file may yet be written."""
-
-
-@dataclass
+@dataclass(slots=True)
 class Request:
     method: str
     path: str
@@ -111,10 +107,10 @@ class Sidecar:
             self.address = Address(self.url)
         except ValueError as error:
             raise ValueError(f"url or OVERLAY_URL is no address such as http://127.0.0.1:9580: {error}") from None
-        self._token = token
-        self._token_file = token_file or os.environ.get("OVERLAY_TOKEN_FILE", "")
-        if not token and not self._token_file:
+        token_file = token_file or os.environ.get("OVERLAY_TOKEN_FILE", "")
+        if not token and not token_file:
             raise ValueError("set OVERLAY_TOKEN_FILE, or pass token_file or token")
+        self.token = Token(token, token_file)
         self.is_token_renewable = not token
         self.is_closed = False
         # Loading the system's certificates is slow, and plain HTTP needs none.
@@ -124,19 +120,6 @@ class Sidecar:
             lambda: _Resources(Pool(BlockingSocket, address, tls), Pool(AsyncSocket, address, tls))
         )
         self._warned: dict[str, float] = {}
-
-    def read_token(self) -> str:
-        try:
-            token = self._token or Path(self._token_file).read_bytes().decode(errors="replace")
-        except OSError as error:
-            raise _TokenError(f"cannot read the token file: {error}") from None
-        # Some editors begin a file with a byte order mark.
-        token = token.removeprefix("\ufeff").strip()
-        if "\0" in token:
-            raise _TokenError("the token seems to be UTF-16: save its file as UTF-8")
-        if not re.fullmatch(r"[!-~]+", token):
-            raise _TokenError("the token is empty, or has characters that no token has")
-        return token
 
     def warn(self, text: str, error: Exception | None = None) -> None:
         if time.monotonic() < self._warned.get(text, 0):
@@ -253,7 +236,7 @@ class _Attempts:
 
     def _encode(self) -> bytes:
         request = self.request
-        self._token = self._sidecar.read_token()
+        self._token = self._sidecar.token.read()
         headers = request.headers | {"Authorization": f"Bearer {self._token}"}
         if self._idempotency_key:
             headers["Idempotency-Key"] = self._idempotency_key
@@ -297,7 +280,7 @@ class _Attempts:
             self._maybe_accepted = True
         if (retry_after := response.headers.get("Retry-After", "")).isdecimal():
             return self._pause(max(float(retry_after), RETRY_PAUSE))
-        if status == 401 and self._sidecar.read_token() != self._token:
+        if status == 401 and self._sidecar.token.read() != self._token:
             return self._pause(0.0)
         raise self._error()
 
@@ -306,7 +289,7 @@ class _Attempts:
         if self._status is None or time.monotonic() < self._deadline:
             self._status = None
             self._detail = str(error) or type(error).__name__
-            if not isinstance(error, _TokenError):
+            if not isinstance(error, TokenError):
                 self._detail = f"no answer from the sidecar at {self._sidecar.url}: {self._detail}"
         return self._pause(RETRY_PAUSE)
 

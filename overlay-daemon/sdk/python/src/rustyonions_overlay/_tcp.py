@@ -22,8 +22,9 @@ T = TypeVar("T")
 # The address family, and the address in that family's form.
 Endpoint = tuple[int, Any]
 
-# A read that returns fewer bytes has emptied the socket.
-READ_BYTES = 256 << 10
+# The sizes of reads. A large buffer costs the C library several system calls, and most responses need none.
+SMALL_READ = 16 << 10
+LARGE_READ = 256 << 10
 # No step waits longer, even in a request that has no deadline.
 _LONGEST_STEP = 30.0
 # After an event loop was blocked, its timers may run before it reads the sockets. It gets so many turns to do that.
@@ -74,10 +75,10 @@ class Socket(ABC):
     def is_usable_here(self) -> bool:
         return True
 
-    def receive_now(self) -> bytes | None:
+    def receive_now(self, size: int) -> bytes | None:
         """Returns None if nothing has arrived, and no bytes at the end of the connection."""
         try:
-            return self._socket.recv(READ_BYTES)
+            return self._socket.recv(size)
         except BlockingIOError:
             return None
 
@@ -104,7 +105,7 @@ class Socket(ABC):
     async def connect(self, address: Any, deadline: float) -> None: ...
 
     @abstractmethod
-    async def receive(self, deadline: float) -> bytes: ...
+    async def receive(self, size: int, deadline: float) -> bytes: ...
 
     @abstractmethod
     async def _send_all(self, data: memoryview, deadline: float) -> None: ...
@@ -120,10 +121,10 @@ class BlockingSocket(Socket):
         self._socket.connect(address)
         self._socket.setblocking(False)
 
-    async def receive(self, deadline: float) -> bytes:
+    async def receive(self, size: int, deadline: float) -> bytes:
         self._socket.settimeout(_seconds_until(deadline))
         try:
-            return self._socket.recv(READ_BYTES)
+            return self._socket.recv(size)
         finally:
             self._socket.setblocking(False)
 
@@ -155,8 +156,8 @@ class AsyncSocket(Socket):
     async def connect(self, address: Any, deadline: float) -> None:
         await _cancel_at(deadline, self._loop.sock_connect(self._socket, address))
 
-    async def receive(self, deadline: float) -> bytes:
-        return await self._interrupt_at(deadline, self._loop.sock_recv(self._socket, READ_BYTES))
+    async def receive(self, size: int, deadline: float) -> bytes:
+        return await self._interrupt_at(deadline, self._loop.sock_recv(self._socket, size))
 
     async def _send_all(self, data: memoryview, deadline: float) -> None:
         await self._interrupt_at(deadline, self._loop.sock_sendall(self._socket, data))

@@ -19,9 +19,25 @@ Sleeps = Generator[float, None, T]
 _LONGEST_SLEEP = 3600.0
 
 
+class Signal:
+    """An event for one waiter, which each wait clears. It costs a fraction of a `threading.Event`."""
+
+    def __init__(self) -> None:
+        self._unset = threading.Lock()
+        self._unset.acquire()
+
+    def set(self) -> None:
+        # It may be set already.
+        with contextlib.suppress(RuntimeError):
+            self._unset.release()
+
+    def wait(self, seconds: float) -> bool:
+        return self._unset.acquire(timeout=min(max(seconds, 0), _LONGEST_SLEEP))
+
+
 def block(wait: Callable[[Wake], Sleeps[T]]) -> T:
     """Runs a wait in this thread."""
-    woken = threading.Event()
+    woken = Signal()
     with contextlib.closing(wait(woken.set)) as sleeps:
         while True:
             try:
@@ -29,8 +45,7 @@ def block(wait: Callable[[Wake], Sleeps[T]]) -> T:
             except StopIteration as end:
                 result: T = end.value
                 return result
-            woken.wait(min(seconds, _LONGEST_SLEEP))
-            woken.clear()
+            woken.wait(seconds)
 
 
 async def suspend(wait: Callable[[Wake], Sleeps[T]]) -> T:

@@ -1,11 +1,12 @@
 """A thread for jobs that come one after another."""
 
 import os
-import queue
 import threading
+from collections import deque
 from collections.abc import Callable
 
 from ._process import start_thread
+from ._waiting import Signal
 
 # The thread waits so many seconds for another job, because starting a thread costs more than a request.
 _LINGER = 1.0
@@ -18,7 +19,8 @@ class Worker:
         self._name = name
         self._pid = os.getpid()
         self._lock = threading.Lock()
-        self._jobs: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
+        self._jobs: deque[Callable[[], None]] = deque()
+        self._submitted = Signal()
         self._has_thread = False
 
     @property
@@ -32,15 +34,16 @@ class Worker:
             if not self._has_thread:
                 self._has_thread = start_thread(self._name, self._run, daemon=True) is not None
             if self._has_thread:
-                self._jobs.put(job)
+                self._jobs.append(job)
+                self._submitted.set()
             return self._has_thread
 
     def _run(self) -> None:
         while not self.is_inherited:
-            try:
-                self._jobs.get(timeout=_LINGER)()
-            except queue.Empty:
+            if self._jobs:
+                self._jobs.popleft()()
+            elif not self._submitted.wait(_LINGER):
                 with self._lock:
-                    if self._jobs.empty():
+                    if not self._jobs:
                         self._has_thread = False
                         return

@@ -1,0 +1,234 @@
+"""`tests/bench libraries`: the CPU time of each feature in each library, beside the clients of Redis and NATS.
+
+Each library has a *worker*, a program with a client for each system. It reads jobs, which are lines of JSON with the
+members of `Job`, and prints a line after each. This program measures the worker's CPU time around a job, so the
+servers' work doesn't count. A second worker for Go, the *feeder*, writes what the others read.
+"""
+
+import argparse
+import contextlib
+import fnmatch
+import itertools
+import json
+import os
+import random
+import signal
+import socket
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+
+SYSTEMS = ["overlay", "redis", "nats"]
+# What NATS has no counterpart for. Its client for Python needs asyncio, too.
+NOT_IN_NATS = {"list", "replay", "miss", "invalidate"}
+# A row that reads needs this job of the feeder first.
+FEEDS = {"get": "set", "list": "fill", "watch": "fill", "replay": "append"}
+
+
+@dataclass(frozen=True)
+class Job:
+    op: str
+    system: str
+    # A topic, key or prefix.
+    name: str
+    # A file with the data. It is JSON if it begins with a brace.
+    file: str
+    # The number of calls, or of the events of a burst, a subscription or a replay.
+    count: int = 1
+    # So many threads, tasks or goroutines share the calls.
+    lanes: int = 1
+    # The number of keys below the prefix.
+    keys: int = 0
+
+
+@dataclass(frozen=True)
+class Row:
+    op: str
+    count: int
+    # The size of the data. Without one, it is a record of 100 bytes.
+    json_bytes: int = 0
+    raw_bytes: int = 0
+    lanes: int = 1
+    keys: int = 0
+    # How the feeder sends the events that a subscription receives.
+    sent_by: str = "publish"
+
+
+ROWS = {
+    "publish": Row("publish", 500),
+    "publish-64": Row("publish", 1024, lanes=64),
+    "publish-500k-json": Row("publish", 6, json_bytes=500_000),
+    "publisher": Row("burst", 5000),
+    "receive": Row("receive", 3000),
+    "receive-packs": Row("receive", 10_000, sent_by="burst"),
+    "receive-500k-json": Row("receive", 6, json_bytes=500_000),
+    "receive-500k-bytes": Row("receive", 6, raw_bytes=500_000),
+    "replay": Row("replay", 3000),
+    "set": Row("set", 500),
+    "set-5m-bytes": Row("set", 2, raw_bytes=5_000_000),
+    "set-5m-json": Row("set", 2, json_bytes=5_000_000),
+    "get": Row("get", 500),
+    "get-5m": Row("get", 3, raw_bytes=5_000_000),
+    "list-10": Row("list", 100, keys=10),
+    "list-20k": Row("list", 1, keys=20_000),
+    "watch-10": Row("watch", 20, keys=10),
+    "watch-20k": Row("watch", 1, keys=20_000),
+    "cache-miss": Row("miss", 20_000),
+    "cache-invalidate": Row("invalidate", 500),
+    # The whole process: its start, the import, and one message.
+    "first-call": Row("first-call", 1),
+}
+
+
+class Worker:
+    def __init__(self, command: list[str | Path]) -> None:
+        self.command = command
+        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+
+    def run(self, job: Job) -> None:
+        assert self._process.stdin and self._process.stdout
+        print(json.dumps(asdict(job)), file=self._process.stdin, flush=True)
+        if not self._process.stdout.readline():
+            sys.exit(f"{self.command[0]} has failed at {job}")
+
+    def cpu_seconds(self) -> float:
+        # This is the clock that clock_getcpuclockid(3) returns on Linux.
+        return time.clock_gettime(~self._process.pid << 3 | 2)
+
+    @contextlib.contextmanager
+    def stopped(self) -> Iterator[None]:
+        self._process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self._process.send_signal(signal.SIGCONT)
+
+    def close(self) -> None:
+        self._process.kill()
+        self._process.wait()
+
+
+class Bench:
+    def __init__(self, folder: Path, feeder: Worker, scale: float) -> None:
+        self._folder = folder
+        self._feeder = feeder
+        self._scale = scale
+        self._names = (f"n{number}" for number in itertools.count())
+        self._fed: dict[tuple[Row, str], Job] = {}
+
+    def measure(self, worker: Worker, row: Row, system: str) -> float:
+        """Returns the CPU microseconds for each call or event."""
+        job = self._prepare(row, system)
+        if row.op == "first-call":
+            with contextlib.closing(Worker(worker.command)) as fresh:
+                fresh.run(replace(job, op="publish"))
+                return fresh.cpu_seconds() * 1e6
+        if row.op in ("miss", "invalidate"):
+            worker.run(replace(job, op="open-cache"))
+        if row.op == "receive":
+            worker.run(replace(job, op="subscribe"))
+        before = worker.cpu_seconds()
+        if row.op == "receive":
+            # Each system's client then finds all events waiting, however fast its server is.
+            with worker.stopped():
+                self._feeder.run(replace(job, op=row.sent_by, lanes=min(job.count, 6)))
+        worker.run(job)
+        return (worker.cpu_seconds() - before) / job.count * 1e6
+
+    def _prepare(self, row: Row, system: str) -> Job:
+        if fed := self._fed.get((row, system)):
+            return fed
+        count = max(round(row.count * self._scale), row.lanes)
+        keys = round(row.keys * self._scale) or row.keys
+        job = Job(row.op, system, next(self._names), self._file(row), count, row.lanes, keys)
+        if feed := FEEDS.get(row.op):
+            writes = {"set": 1, "fill": keys, "append": count}[feed]
+            self._feeder.run(replace(job, op=feed, count=writes, lanes=min(writes, 16)))
+            self._fed[row, system] = job
+        return job
+
+    def _file(self, row: Row) -> str:
+        file = self._folder / f"data-{row.json_bytes}-{row.raw_bytes}"
+        if row.raw_bytes:
+            file.write_bytes(b"x" + random.randbytes(round(row.raw_bytes * self._scale)))
+        else:
+            items = [record(number) for number in range(round(row.json_bytes * self._scale / 100))]
+            file.write_text(json.dumps({"items": items} if items else record(7), separators=(",", ":")))
+        return str(file)
+
+
+def record(number: int) -> dict[str, object]:
+    return {"id": number, "name": f"product-{number}", "price": 12.5, "tags": ["tea", "green"], "note": "first flush"}
+
+
+@contextlib.contextmanager
+def server(variable: str, *command: str | Path) -> Iterator[None]:
+    """Starts a server, whose last argument is its port, and names that in a variable of the environment."""
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+    os.environ[variable] = str(port)
+    with subprocess.Popen([*command, str(port)], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+        try:
+            while process.poll() is None:
+                with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port)):
+                    break
+                time.sleep(0.05)
+            yield
+        finally:
+            process.kill()
+
+
+def print_row(bench: Bench, worker: Worker, library: str, name: str, rounds: int) -> None:
+    row = ROWS[name]
+    systems = SYSTEMS[:2] if library == "threads" or row.op in NOT_IN_NATS else SYSTEMS
+    figures: dict[str, list[float]] = {system: [] for system in systems}
+    # The first round only warms up, and each begins with another system.
+    for number in range(1 + rounds):
+        for system in systems[number % len(systems) :] + systems[: number % len(systems)]:
+            figures[system].append(bench.measure(worker, row, system))
+    ours, *theirs = (statistics.median(figures[system][1:]) for system in systems)
+    ratios = [f"{ours / figure:.1f}" for figure in theirs] + ["\N{EN DASH}"] * (len(SYSTEMS) - len(systems))
+    print(f"| {library} | {name} | {ours:,.1f} | {' | '.join(ratios)} |", flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="tests/bench libraries", description=f"The rows are {', '.join(ROWS)}.")
+    parser.add_argument("rows", nargs="*", default=["*"], help="patterns such as go.list-20k, 'asyncio.*' or '*.get'")
+    parser.add_argument("--repeat", type=int, default=3, help="rounds of each row")
+    parser.add_argument("--scale", type=float, default=1.0, help="a factor for all numbers and sizes")
+    arguments = parser.parse_args()
+    built = Path(os.environ["OVERLAY_INSTALLED"])
+    commands: dict[str, list[str | Path]] = {
+        "threads": [sys.executable, Path(__file__).with_name("worker.py"), "threads"],
+        "asyncio": [sys.executable, Path(__file__).with_name("worker.py"), "asyncio"],
+        "node": ["node", built / "worker.mjs"],
+        "go": [built / "worker"],
+    }
+    names = [f"{library}.{row}" for library in commands for row in ROWS]
+    selected = [name for name in names if any(fnmatch.fnmatch(name, pattern) for pattern in arguments.rows)]
+    if not selected:
+        parser.error(f"no row matches: the libraries are {', '.join(commands)}")
+
+    nats = built / "nats.conf"
+    nats.write_text(f'host: 127.0.0.1\nmax_payload: 16MB\nmax_pending: 256MB\njetstream: {{store_dir: "{built}"}}\n')
+    redis = ["redis-server", "--bind", "127.0.0.1", "--save", "", "--client-output-buffer-limit", "pubsub 0 0 0"]
+    with (
+        server("REDIS_PORT", *redis, "--port"),
+        server("NATS_PORT", os.environ["OVERLAY_BENCH_NATS"], "--config", nats, "--port"),
+        contextlib.closing(Worker(commands["go"])) as feeder,
+    ):
+        bench = Bench(built, feeder, arguments.scale)
+        # The feeder's first job for NATS creates the stream and the bucket.
+        bench.measure(feeder, Row("publish", 1), "nats")
+        print("| library | work | CPU µs for each | ÷ Redis | ÷ NATS |\n| --- | --- | --- | --- | --- |")
+        for library, rows in itertools.groupby(selected, lambda name: name.partition(".")[0]):
+            with contextlib.closing(Worker(commands[library])) as worker:
+                for name in rows:
+                    print_row(bench, worker, library, name.partition(".")[2], arguments.repeat)
+
+
+main()

@@ -208,6 +208,7 @@ pub async fn run(options: Options, client: Client) -> anyhow::Result<()> {
         _ = &mut serving => return Ok(()),
         () = signals.next() => cancel.cancel(),
         never = connection_log::run(&client) => match never {},
+        never = sidecar.pod_token.follow() => match never {},
     }
     let is_idle = timeout(DRAIN_TIMEOUT, &mut serving).await.is_ok();
     // This answers the requests whose messages wait, with 504 if the mesh may have them. All others published nothing.

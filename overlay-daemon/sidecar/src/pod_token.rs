@@ -4,9 +4,10 @@
 //! follows the pod's token file. A stream that began with an earlier content of that file goes on only while the
 //! present content allows it too. Other tokens are none of the sidecar's business.
 //!
-//! The file is read when a stream is about to send something, so an idle sidecar does nothing for it.
+//! The file is read when a stream is about to send something, and otherwise only often enough to see each token.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -14,13 +15,15 @@ use axum::http::StatusCode;
 use overlay_client::{TokenFile, TopicFilter, decode_claims};
 use overlay_protocol::feeds::Topics;
 use overlay_protocol::grant::Claims;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::authorization::BearerToken;
 use super::problem::Problem;
 
 /// For how long one reading of the file counts.
 const REREAD_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the file is read without a stream.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// The contents that are remembered. A token lasts a day, and is replaced three times a day and at each edit.
 const MAX_CONTENTS: usize = 256;
 
@@ -88,6 +91,15 @@ pub(crate) struct PodToken {
 impl PodToken {
     pub(crate) fn new(file: Option<TokenFile>) -> Arc<Self> {
         Arc::new(Self { file, contents: Mutex::default() })
+    }
+
+    /// Notes the file's tokens, also those with which an application opens a stream only after they were replaced.
+    pub(crate) async fn follow(&self) -> Infallible {
+        let Some(file) = &self.file else { return std::future::pending().await };
+        loop {
+            self.lock().read(file);
+            sleep(IDLE_INTERVAL).await;
+        }
     }
 
     /// Begins to guard a stream with this token.

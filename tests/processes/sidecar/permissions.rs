@@ -91,13 +91,19 @@ fn a_withdrawn_permission_ends_only_the_streams_of_the_pod_that_need_it() -> Res
     let mut of_another_token = open_streams(&sidecar, &pod.token(&["payroll"])?, "payroll")?;
 
     pod.grant(&["news"])?;
+    pod.send("news", "meanwhile")?;
+    for lines in &mut still_allowed {
+        find(lines, "meanwhile")?;
+    }
     for (lines, field) in withdrawn.iter_mut().zip(["subscribe", "values.read"]) {
         let error = find(lines, r#""status":403"#)?;
         ensure!(error.contains("payroll") && error.contains(field), "{error}");
         ensure!(!matches!(lines.next(), Some(Ok(_))), "the response goes on");
     }
-    let again = sidecar.send("GET", "/messages?topic=payroll", "", &[("authorization", &format!("Bearer {first}"))])?;
-    assert_eq!(again.status(), 403);
+    let headers = [("authorization", &*format!("Bearer {first}")), ("prefer", "wait=1")];
+    for stream in ["/messages?topic=payroll", "/values/payroll"] {
+        assert_eq!(sidecar.send("GET", stream, "", &headers)?.status(), 403, "{stream}");
+    }
 
     for (name, streams) in [("news", &mut still_allowed), ("payroll", &mut of_another_token)] {
         pod.send(name, "afterwards")?;
@@ -124,11 +130,19 @@ fn a_command_ends_when_its_token_file_has_lost_the_permission_that_it_needs() ->
     let [subscriber, watcher] = start("news")?;
 
     pod.grant(&["news"])?;
+    // The subscriber notices the new token at one of these messages, and begins its stream again.
+    let mut sent = 0;
+    wait::until_true("the other commands to end", || {
+        ensure!(pod.start("writer", "pub news meanwhile")?.wait()?.success());
+        sent += 1;
+        Ok(withdrawn.iter_mut().all(|command| command.check().is_err()))
+    })?;
     for command in &mut withdrawn {
         ensure!(!command.wait()?.success() && command.log().contains("does not allow"), "{}", command.log());
     }
     pod.send("news", "afterwards")?;
     wait::until_text("afterwards", || Ok(subscriber.log()))?;
+    assert_eq!(subscriber.log().matches("meanwhile").count(), sent);
     wait::until("the watcher to get the second value", || {
         let log = watcher.log();
         Ok(if log.matches(r#""type":"set""#).count() == 2 { Poll::Ready(()) } else { Poll::Pending(log) })

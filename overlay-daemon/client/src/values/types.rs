@@ -115,8 +115,8 @@ impl ValueState {
 pub enum Change {
     /// A key has this value now.
     Set(Value),
-    /// A key was deleted, has expired, or has no source and was lost by the mesh. A new watch gets this for recent
-    /// removals too.
+    /// A key was deleted, has expired, or has no source and was lost by the mesh. A new watch may get this for
+    /// earlier removals too.
     Removed(String),
     /// The state after all changes so far. A new watch first delivers the existing values, and then its first state.
     State(ValueState),

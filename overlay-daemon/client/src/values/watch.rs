@@ -117,7 +117,7 @@ impl Watch {
     pub async fn skip_changes(&mut self) -> Result<(), ValueError> {
         let skipped = self.take_changes(BATCH_BYTES)?;
         if skipped.is_empty() {
-            // Any wakeup counts. An answer can differ without a change for the watch, as when the mesh loses a key.
+            // Any wakeup counts. An answer can differ without a change for the watch, as when the mesh loses a key that has a source.
             self.changed().await?;
             self.take_changes(BATCH_BYTES)?;
         }

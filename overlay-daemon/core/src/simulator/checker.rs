@@ -273,8 +273,9 @@ impl Checker {
             assert!(self.has_cause(&gap, &lost, truth), "{now}: {} gets a gap without a cause: {gap:?}", self.name);
         }
         // A feed with short positions gets messages again. A reader that may have forgotten one gets a gap in its place.
-        if truth.has_too_many_origins() && self.response.has_overflowed() {
-            self.reported.extend(gap.messages_sent_by(now, truth));
+        if missed == 0 && truth.has_too_many_origins() && self.response.has_overflowed() {
+            let replaced = gap.messages_sent_by(now, truth).into_iter().find(|index| self.still_lacks(*index, truth));
+            self.reported.extend(replaced);
         }
         assert!(self.topics.iter().any(|topic| gap.concerns(topic)), "{now}: {} gets a foreign {gap:?}", self.name);
         truth.coverage.gaps += 1;
@@ -285,11 +286,23 @@ impl Checker {
         self.gaps.push(gap);
     }
 
+    /// Whether it is owed an accepted message, and has had neither that nor a gap for it.
+    fn still_lacks(&self, index: MessageIndex, truth: &GroundTruth) -> bool {
+        let message = &truth.messages[index];
+        let is_after_beginning = self.beginning.is_some_and(|beginning| message.sent_at > Some(beginning.at));
+        let is_owed = is_after_beginning && message.accepted_at.is_some() && self.topics.contains(&message.topic);
+        is_owed && !self.delivered.contains(&index) && !self.reported.contains(&index)
+    }
+
     /// The messages that a gap stands for.
     fn lost_messages(&self, gap: &Gap, truth: &GroundTruth) -> Vec<MessageIndex> {
         let filled_since = truth.log_filled_since();
         let is_lacking = |index: &usize| gap.concerns(truth.messages[*index].topic) && !self.delivered.contains(index);
-        let may_be_lost = |index: &usize| truth.loss(*index, filled_since, self.heard_by_daemon, gap.at).is_some();
+        let may_be_lost = |index: &usize| {
+            let is_evicted_at = |daemon| truth.may_be_evicted_at_start(*index, daemon, filled_since);
+            truth.loss(*index, filled_since, self.heard_by_daemon, gap.at).is_some()
+                || self.daemon.is_some_and(is_evicted_at)
+        };
         (0..truth.messages.len()).filter(is_lacking).filter(may_be_lost).collect()
     }
 

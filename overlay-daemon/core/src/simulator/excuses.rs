@@ -4,6 +4,7 @@
 //! A [`Loss`] or a [`Separation`] excuses it if the application also got a gap. An [`Exemption`] excuses it without one.
 
 use super::ground_truth::{DELAY_MS, Gaps, GroundTruth, MessageIndex, RECOVERY_MS};
+use super::network::Host;
 use super::process_set::ProcessSet;
 
 /// Bytes that a log needs for a message besides its payload, at most.
@@ -72,11 +73,7 @@ impl GroundTruth {
         }
         // Normally only later messages can evict this one. But a log gets the messages of a disturbance in any order,
         // so all that were sent since the disturbance began count too.
-        let mut evictors_since = message.disturbed_since.unwrap_or(sent_at).min(sent_at);
-        // So does a daemon that starts, with the history that it fetches and the first messages that it accepts.
-        if let Some(started_at) = self.started_at.iter().find(|at| sent_at < *at + DELAY_MS) {
-            evictors_since = evictors_since.min(started_at.saturating_sub(self.retention.ms));
-        }
+        let evictors_since = message.disturbed_since.unwrap_or(sent_at).min(sent_at);
         if filled_since.is_some_and(|since| evictors_since <= since + DELAY_MS) {
             return Some(Loss::Evicted);
         }
@@ -89,6 +86,15 @@ impl GroundTruth {
             return Some(Loss::SurvivorUnknown);
         }
         self.may_be_overtaken(index, sent_at).then_some(Loss::Overtaken)
+    }
+
+    /// Whether the history that a daemon has fetched at its start may have evicted a message there. It logs that history,
+    /// and the first messages that it accepts, in any order.
+    pub(super) fn may_be_evicted_at_start(&self, index: MessageIndex, daemon: Host, filled_since: Option<u64>) -> bool {
+        let started_at = self.started_at[daemon];
+        let is_early = self.messages[index].sent_at.is_some_and(|at| at < started_at + DELAY_MS);
+        let history_since = started_at.saturating_sub(self.retention.ms);
+        is_early && filled_since.is_some_and(|since| history_since <= since + DELAY_MS)
     }
 
     pub(super) fn separation(&self, now: u64) -> Separation {

@@ -112,8 +112,9 @@ pub(super) struct GroundTruth {
     pub(super) added: ProcessSet,
     /// The latest process of each daemon.
     latest_process: [ProcessSet; MAX_DAEMONS],
-    /// When each process started.
-    pub(super) started_at: Vec<u64>,
+    /// When that process started.
+    pub(super) started_at: [u64; MAX_DAEMONS],
+    starts: u32,
     /// The lowest limits that any daemon has had.
     pub(super) retention: Retention,
     /// The tables of the processes that start from now on.
@@ -164,7 +165,8 @@ impl GroundTruth {
             started_after_drain: ProcessSet::EMPTY,
             added: ProcessSet::EMPTY,
             latest_process: [ProcessSet::EMPTY; MAX_DAEMONS],
-            started_at: Vec::new(),
+            started_at: [0; MAX_DAEMONS],
+            starts: 0,
             retention: Retention::UNLIMITED,
             tables: Tables::DEFAULT,
             disturbed_since: None,
@@ -185,8 +187,9 @@ impl GroundTruth {
 
     /// Records the start of a daemon. Returns its new process.
     pub(super) fn handle_start(&mut self, daemon: Host, retention: Retention, now: u64) -> ProcessSet {
-        let process = ProcessSet::single(self.started_at.len() as u32);
-        self.started_at.push(now);
+        let process = ProcessSet::single(self.starts);
+        self.starts += 1;
+        self.started_at[daemon] = now;
         let predecessor = self.latest_process[daemon];
         if predecessor.overlaps(self.drained) {
             self.started_after_drain.add(process);
@@ -207,7 +210,7 @@ impl GroundTruth {
 
     /// Whether more processes have run than a position lists. Resuming may then bring old messages, or a gap.
     pub(super) fn has_too_many_origins(&self) -> bool {
-        self.started_at.len() > self.tables.subscriber.origins
+        self.starts as usize > self.tables.subscriber.origins
     }
 
     pub(super) fn handle_drained(&mut self, daemon: Host) {

@@ -6,7 +6,7 @@
 
 use lru::LruCache;
 
-use crate::counts::{Cause, Serial};
+use crate::counts::Serial;
 use crate::identity::{Incarnation, Topic};
 use crate::message::PublisherId;
 
@@ -37,22 +37,6 @@ pub(super) struct FlowMessage<'a> {
     pub(super) is_counted: bool,
 }
 
-/// The states that a subscription has been in.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Past {
-    was_current: bool,
-    /// Whether a cut may have kept earlier messages of a flow from its daemon.
-    pub(super) was_cut_off: bool,
-}
-
-impl Past {
-    /// Notes why the subscription is not current. None if it is.
-    pub(super) fn handle_doubt(&mut self, cause: Option<Cause>) {
-        self.was_current |= cause.is_none();
-        self.was_cut_off |= matches!(cause, Some(Cause::Isolated | Cause::Partition));
-    }
-}
-
 /// What a subscription has had of one flow.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Flow {
@@ -69,14 +53,14 @@ pub(super) struct Flow {
 }
 
 impl Flow {
-    /// The flow as it would be if it began with `message`.
-    pub(super) fn begin(message: FlowMessage<'_>, past: Past) -> Self {
+    /// The flow as it would be if it began with `message`. `was_current` says whether the subscription has been current.
+    pub(super) fn begin(message: FlowMessage<'_>, was_current: bool) -> Self {
         Self {
             complete_from: message.number,
             last: message.number,
             origin: message.serial.map(|serial| serial.origin),
             follows_gap: false,
-            are_skips_losses: past.was_current || !message.is_counted,
+            are_skips_losses: was_current || !message.is_counted,
         }
     }
 
@@ -84,7 +68,7 @@ impl Flow {
     pub(super) fn advance(&mut self, restarted: Self, message: FlowMessage<'_>) -> Novelty {
         let FlowMessage { number, skips, .. } = message;
         let last_owed = number.saturating_sub(1).saturating_sub(skips.into());
-        if number < self.complete_from {
+        if number < self.complete_from && !self.is_extra_history(message) {
             // It was neither delivered nor reported, and delivering it now would break the publisher's order. This one
             // gap stands for all earlier messages.
             self.complete_from = 0;
@@ -102,6 +86,15 @@ impl Flow {
             self.last = number - 1;
             Novelty::Gap(lost)
         }
+    }
+
+    /// Whether a message from before the flow's beginning is certainly older than the subscription wants. One that resumes
+    /// without counts asks for a little more history than at first.
+    ///
+    /// A daemon sends a number only once it has logged all earlier ones of that origin. So if `last` has the same origin,
+    /// its daemon had this message, and has skipped it for its age. Any other message may have been held up.
+    fn is_extra_history(&self, message: FlowMessage<'_>) -> bool {
+        !message.is_counted && message.serial.is_some_and(|serial| Some(serial.origin) == self.origin)
     }
 
     /// How many messages are certainly lost between `last` and a later message, up to the number `last_owed`.
@@ -122,13 +115,13 @@ pub(super) struct Flows {
     flows: LruCache<(PublisherId, Topic), Flow>,
     capacity: usize,
     bytes: usize,
-    past: Past,
+    was_current: bool,
 }
 
 impl Flows {
     pub(super) fn new(capacity: usize) -> Self {
         // A cache with a capacity would allocate all of it at once.
-        Self { flows: LruCache::unbounded(), capacity, bytes: 0, past: Past::default() }
+        Self { flows: LruCache::unbounded(), capacity, bytes: 0, was_current: false }
     }
 
     /// The memory that the flows take.
@@ -136,20 +129,9 @@ impl Flows {
         self.bytes
     }
 
-    /// See [`Past::handle_doubt`].
-    pub(super) fn handle_doubt(&mut self, cause: Option<Cause>) {
-        self.past.handle_doubt(cause);
-    }
-
-    /// The subscription resumes without counts, and asks for a little more history than at first. So it drops messages
-    /// from before the beginnings of its flows, unless a cut may have held those up.
-    pub(super) fn handle_resumption_by_time(&mut self) {
-        if self.past.was_cut_off {
-            return;
-        }
-        for (_, flow) in &mut self.flows {
-            flow.complete_from = 0;
-        }
+    /// Notes that the subscription is current.
+    pub(super) fn handle_current(&mut self) {
+        self.was_current = true;
     }
 
     /// Notes a gap that came from upstream, so that the same messages are not reported again. None stands for any
@@ -165,7 +147,7 @@ impl Flows {
     /// Notes a message, and returns how it follows those before it.
     pub(super) fn insert(&mut self, message: FlowMessage<'_>) -> Novelty {
         let key = (message.publisher, message.topic.clone());
-        let restarted = Flow::begin(message, self.past);
+        let restarted = Flow::begin(message, self.was_current);
         if let Some(flow) = self.flows.get_mut(&key) {
             return flow.advance(restarted, message);
         }

@@ -62,9 +62,6 @@ impl Reader {
     /// Goes on in another buffer, at a place that was found for [`Self::position`]. It is behind until it has read what
     /// is there already.
     pub fn resume(&mut self, point: JoinPoint, now: u64) {
-        if self.point.cursor.state.position.counts.is_none() {
-            self.flows.handle_resumption_by_time();
-        }
         self.point = point;
         self.doubt.get_or_insert(Doubt { cause: Cause::Behind, since_unix_ms: now });
         self.update_doubt();
@@ -109,6 +106,9 @@ impl Reader {
     pub fn position(&self) -> Position {
         let mut position = self.point.cursor.state.position.clone();
         position.unix_ms = position.unix_ms.max(self.point.unix_ms);
+        if self.owes_gap {
+            return Position::uncounted(position.unix_ms, position.last);
+        }
         if let Some(counts) = &mut position.counts {
             for serial in self.point.covered.iter() {
                 if counts.lists(serial.origin) {
@@ -211,10 +211,6 @@ impl Reader {
         wants: impl Fn(&Topic) -> bool,
         counter: &ByteCounter,
     ) -> Option<Item<T>> {
-        let has_feed_resumed_by_time = entry.repeats.is_some() && entry.state.position.counts.is_none();
-        if has_feed_resumed_by_time {
-            self.flows.handle_resumption_by_time();
-        }
         let item = match self.needed_item(entry, wants) {
             None => None,
             Some(Item::Gap { missed, topic }) => {
@@ -270,6 +266,8 @@ impl Reader {
             return;
         }
         self.doubt = self.point.cursor.state.doubt;
-        self.flows.handle_doubt(self.cause());
+        if self.doubt.is_none() {
+            self.flows.handle_current();
+        }
     }
 }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use overlay_sync::{ByteCounter, CountedBytes};
 
-use super::flows::{Flow, FlowMessage, Novelty, Past};
-use crate::counts::{Cause, Serial};
+use super::flows::{Flow, FlowMessage, Novelty};
+use crate::counts::Serial;
 use crate::identity::{Incarnation, Topic};
 use crate::message::PublisherId;
 
@@ -104,13 +104,13 @@ pub(super) struct ReaderFlows {
     capacity: usize,
     /// Counts the messages, and wraps around.
     uses: u32,
-    past: Past,
+    was_current: bool,
     has_evicted: bool,
 }
 
 impl ReaderFlows {
     pub(super) fn new(capacity: usize) -> Self {
-        Self { slots: Vec::new(), capacity, uses: 0, past: Past::default(), has_evicted: false }
+        Self { slots: Vec::new(), capacity, uses: 0, was_current: false, has_evicted: false }
     }
 
     /// The memory that it shares with no other reader, with an eighth for the allocator's rounding.
@@ -129,19 +129,9 @@ impl ReaderFlows {
         self.has_evicted && self.slots.binary_search_by_key(&record.key(), |slot| slot.last.key()).is_err()
     }
 
-    /// See [`Past::handle_doubt`].
-    pub(super) fn handle_doubt(&mut self, cause: Option<Cause>) {
-        self.past.handle_doubt(cause);
-    }
-
-    /// See [`Flows::handle_resumption_by_time`](super::flows::Flows::handle_resumption_by_time).
-    pub(super) fn handle_resumption_by_time(&mut self) {
-        if self.past.was_cut_off {
-            return;
-        }
-        for slot in &mut self.slots {
-            slot.complete_for = ALL;
-        }
+    /// Notes that the reader is current.
+    pub(super) fn handle_current(&mut self) {
+        self.was_current = true;
     }
 
     /// Notes a gap that came from the feed, so that the same messages are not reported again. None stands for any topic.
@@ -156,7 +146,7 @@ impl ReaderFlows {
     /// Notes a message, and returns how it follows those before it.
     pub(super) fn insert(&mut self, record: &Arc<FlowRecord>, counter: &ByteCounter) -> Novelty {
         self.uses = self.uses.wrapping_add(1);
-        let restarted = Flow::begin(record.message(), self.past);
+        let restarted = Flow::begin(record.message(), self.was_current);
         let slot = match self.slots.binary_search_by_key(&record.key(), |slot| slot.last.key()) {
             Ok(index) => &mut self.slots[index],
             Err(index) => {

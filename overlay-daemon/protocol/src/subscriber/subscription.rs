@@ -132,9 +132,6 @@ impl SubscriptionState {
         if let Some(start @ (Start::Now | Start::Since(_))) = &self.start {
             self.watermark = Watermark::new(start.age_ms(time), time);
         }
-        if self.position.counts.is_none() {
-            self.flows.handle_resumption_by_time();
-        }
         self.stream = Some(Stream {
             daemon,
             reassembly: Reassembly::default(),
@@ -406,7 +403,9 @@ impl SubscriptionState {
         let Some(stream) = &mut self.stream else { return };
         stream.is_told_counts |= has_counts;
         stream.is_told_current = progress.doubt.is_none();
-        self.flows.handle_doubt(progress.doubt.map(|(cause, _)| cause));
+        if stream.is_told_current {
+            self.flows.handle_current();
+        }
         match progress.doubt {
             Some((cause, age_ms)) => self.doubt.set(cause, age_ms.into(), time),
             None if stream.is_stale => self.doubt.set(Cause::Behind, 0, time),

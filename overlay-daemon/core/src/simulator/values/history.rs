@@ -246,7 +246,7 @@ impl History {
             if content.is_none() {
                 let is_deleted = self.possible_writes(&key).any(|write| self.explains(write, &key, None));
                 let is_explained =
-                    is_deleted || latest_state.as_ref().is_some_and(|state| self.may_be_lost(&key, state));
+                    is_deleted || latest_state.as_ref().is_some_and(|state| self.may_be_lost(host, &key, state));
                 assert!(is_explained, "{}: watcher {host} is told to drop {key}, which nobody has deleted", self.now);
             }
             let held = &mut self.watchers.get_mut(&host).unwrap().contents;
@@ -264,10 +264,13 @@ impl History {
         self.judge_watcher(host, &keys);
     }
 
-    /// Whether a key has no source, and a state says that the mesh may have lost one of its writes.
-    fn may_be_lost(&self, key: &str, state: &State) -> bool {
-        let is_unremembered =
-            |write: &RecordedWrite| write.listed.contains_key(key) && !self.claims_to_remember(state, write);
+    /// Whether a key has no source, and a state says that the mesh may have lost the write that a watcher holds.
+    fn may_be_lost(&self, host: Host, key: &str, state: &State) -> bool {
+        let held = self.watchers[&host].contents.get(key);
+        let is_held = |effect: &KeyEffect| held.is_none() || effect.content.as_ref() == held;
+        let is_unremembered = |write: &RecordedWrite| {
+            write.listed.get(key).is_some_and(is_held) && !self.claims_to_remember(state, write)
+        };
         !is_within(key, REVOKED) && self.possible_writes(key).any(is_unremembered)
     }
 

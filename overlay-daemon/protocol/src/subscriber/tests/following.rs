@@ -170,12 +170,16 @@ fn each_message_comes_once_or_is_reported_once() {
 }
 
 #[test]
-fn after_resuming_by_time_an_earlier_message_is_history_unless_a_cut_may_have_held_it_up() {
-    for (cause, expected) in [(Cause::Behind, "6"), (Cause::Partition, "gap0 6")] {
+fn without_counts_an_earlier_message_is_no_gap_only_if_the_first_daemon_must_have_had_it() {
+    for (first, earlier, expected) in [
+        (numbered(serial(1, 9), &message(5)), numbered(serial(1, 8), &message(4)), "6"),
+        (numbered(serial(1, 9), &message(5)), numbered(serial(2, 8), &message(4)), "gap0 6"),
+        (message(5), numbered(serial(1, 8), &message(4)), "gap0 6"),
+    ] {
         let mut subscription = uncounted(Start::Since(1_000));
-        assert_eq!(send(&mut subscription, &[progress(Some(cause), Reached::Unchanged), message(5)], 0), "5");
+        assert_eq!(send(&mut subscription, std::slice::from_ref(&first), 0), "5");
         connect(&mut subscription, Some(Incarnation(2)), &progress(Some(Cause::Behind), Reached::Unchanged), 0);
-        assert_eq!(send(&mut subscription, &[message(4), message(5), message(6)], 0), expected);
+        assert_eq!(send(&mut subscription, &[earlier, first, message(6)], 0), expected);
     }
 }
 

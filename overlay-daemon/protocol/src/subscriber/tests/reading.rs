@@ -264,14 +264,18 @@ fn a_feed_has_nothing_from_before_its_start() {
 
 #[test]
 fn a_reader_that_owes_a_gap_is_behind_and_keeps_its_position_until_it_has_handed_that_out() {
-    let saved = Position::uncounted(EPOCH, None);
-    let buffer = feed(&[(1, 0)]);
-    let mut reader = Reader::new(buffer.seek_by_time(&saved).unwrap(), MAX_FLOWS, EPOCH);
-    reader.begin_with_gap(EPOCH);
-    reader.settle(&buffer, |_| true);
-    assert_eq!(reader.position(), saved);
-    assert!(reader.doubt().is_some());
-    assert_eq!(read_all(&mut reader, &buffer), "gap current");
+    let buffer = busy_feed();
+    let by_time = Position::uncounted(EPOCH + 3, None);
+    let by_message = Position::uncounted(EPOCH + 3, last_message(2));
+    for (point, saved) in [(buffer.seek_by_time(&by_time), &by_time), (buffer.seek(&by_message, |_| true), &by_message)]
+    {
+        let mut reader = Reader::new(point.unwrap(), MAX_FLOWS, EPOCH);
+        reader.begin_with_gap(EPOCH);
+        reader.settle(&buffer, |_| true);
+        assert_eq!(reader.position(), *saved);
+        assert!(reader.doubt().is_some());
+        assert_eq!(read_all(&mut reader, &buffer), "gap 3 current");
+    }
 }
 
 #[test]

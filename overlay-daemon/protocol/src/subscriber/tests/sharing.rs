@@ -27,17 +27,12 @@ proptest! {
         for (action, publisher, number, origin, is_counted) in steps {
             match action {
                 0 => {
-                    let cause = is_counted.then_some(Cause::Partition);
-                    subscription.handle_doubt(cause);
-                    reader.handle_doubt(cause);
+                    subscription.handle_current();
+                    reader.handle_current();
                 }
                 1 => {
                     subscription.handle_gap(None);
                     reader.handle_gap(None);
-                }
-                2 => {
-                    subscription.handle_resumption_by_time();
-                    reader.handle_resumption_by_time();
                 }
                 _ => {
                     let serial = origin.map(|origin| serial(origin, number));

@@ -138,7 +138,10 @@ impl MirrorEntries {
         let was_hidden = self.hidden.remove(key).is_some();
         if was_hidden {
             // An earlier daemon lacked the key, and this one has it. For example, a partition has ended.
-            self.dropped.remove(key);
+            if let Some(dropped) = self.dropped.remove(key) {
+                // At the end of the store, each reader comes to it again.
+                self.store.insert(dropped);
+            }
             self.revivals += 1;
             interests.wake(entry.key());
         }

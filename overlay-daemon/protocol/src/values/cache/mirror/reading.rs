@@ -6,7 +6,7 @@
 //! A hidden value (see `mirror_entries`) is *revived* if a daemon sends it after all, for example when a partition
 //! ends.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::Mirror;
 use crate::identity::TopicFilter;
@@ -24,8 +24,8 @@ pub struct Reader {
     keys: Vec<TopicFilter>,
     /// How far the reader has read the mirror. None until a daemon has begun to send its keys.
     cursor: Option<StoreCursor>,
-    /// The hidden values that it lacks. It gets them if a daemon sends them after all.
-    skipped: BTreeMap<String, Entry>,
+    /// The hidden values that it was not given, apart from dropped ones. It gets them if a daemon sends them after all.
+    skipped: Vec<Entry>,
     /// The mirror's count of revivals when `skipped` was last checked. While that count stays, no check is needed.
     seen_revivals: u64,
     last_state: Option<State>,
@@ -58,7 +58,7 @@ impl Mirror {
         }
         self.handle_use(now);
         self.interests.open(id, &keys);
-        Some(Reader { id, keys, cursor: None, skipped: BTreeMap::new(), seen_revivals: 0, last_state: None })
+        Some(Reader { id, keys, cursor: None, skipped: Vec::new(), seen_revivals: 0, last_state: None })
     }
 
     /// Ends a reader. Its keys stay for a while, as if they had been read, unless the mirror then has too many
@@ -189,12 +189,11 @@ impl Mirror {
                 }
                 // A hidden value is put aside in case it is revived. A daemon's `Forgotten` tombstone is not passed on: the
                 // application would drop a value that may still exist at its source.
-                if self.entries.is_hidden(entry) {
-                    reader.skipped.insert(entry.key().to_owned(), entry.clone());
-                    if self.entries.is_dropped(entry) {
-                        bytes += entry.memory();
-                        changes.push(Change::Entry(entry.ended(Kind::Forgotten, entry.stamp().at_ms)));
-                    }
+                if self.entries.is_dropped(entry) {
+                    bytes += entry.memory();
+                    changes.push(Change::Entry(entry.ended(Kind::Forgotten, entry.stamp().at_ms)));
+                } else if self.entries.is_hidden(entry) {
+                    reader.skipped.push(entry.clone());
                 } else if entry.kind() != Kind::Forgotten {
                     bytes += entry.memory();
                     changes.push(Change::Entry(entry.clone()));
@@ -221,9 +220,9 @@ impl Mirror {
         reader.seen_revivals = self.entries.revivals();
         // The cursor has passed these entries, and a revival does not move them, so they are delivered here. If an
         // entry has been replaced meanwhile, the cursor delivers its successor.
-        for (key, entry) in std::mem::take(&mut reader.skipped) {
+        for entry in std::mem::take(&mut reader.skipped) {
             if self.entries.is_hidden(&entry) {
-                reader.skipped.insert(key, entry);
+                reader.skipped.push(entry);
             } else if !entry.is_tombstone() && self.store().contains(&entry) {
                 revived.push(Change::Entry(entry));
             }

@@ -103,12 +103,13 @@ def test_go_names_a_duration_without_a_unit(world):
     bare = 3600.5e-9
     advice = "3600 * time.Second"
     assert advice in str(app.failure("set", key="k", data=1, ttl=bare))
-    assert advice in str(app.failure("subscribe", topics=["t"], since=bare))
+    app.call("subscribe", topics=["t"], since=bare)
+    until(lambda: "next to no history: Since is 3600 nanoseconds" in app.process.log())
     app.call("open_publisher", topic="t", timeout=bare)
     app.call("enqueue", events=[1])
     assert advice in str(app.results()[0])
     app.call("open_cache", topic="t", ttl=bare)
-    until(lambda: advice in app.process.log())
+    until(lambda: "WithTTL is 3600 nanoseconds" in app.process.log())
     app.call("set", key="k", data=1, ttl=0.001)
 
 

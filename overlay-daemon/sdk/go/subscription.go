@@ -7,7 +7,6 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"iter"
 	"net/http"
 	"net/url"
@@ -170,7 +169,8 @@ func (c *Client) Subscribe(ctx context.Context, topics []string, options ...Subs
 	query := url.Values{"topic": slices.Clone(topics)}
 	if o.since != nil {
 		if err := checkUnit("Since", *o.since); err != nil {
-			return nil, fmt.Errorf("overlay: %w", err)
+			// A computed duration may be that short too.
+			c.warn("the subscription asks for next to no history: " + err.Error())
 		}
 		query.Set("since", milliseconds(*o.since))
 	}

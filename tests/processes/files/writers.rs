@@ -100,6 +100,7 @@ fn the_last_good_version_is_renewed_while_a_file_stays_open() -> Result<()> {
     wait_for_value(&site, "lists/deny", "old")?;
     let _writer = File::create(site.path("lists/deny"))?;
     wait_for_log(&source, "still open for writing")?;
+    site.run("set lists/brief 1 --ttl 50s")?;
     let mut ends = BTreeSet::new();
     wait::until_true("two renewals", || {
         let listed: Value = serde_json::from_str(&site.run("list lists/deny -o json")?)?;
@@ -108,5 +109,7 @@ fn the_last_good_version_is_renewed_while_a_file_stays_open() -> Result<()> {
         Ok(ends.len() >= 3)
     })?;
     ensure!(site.run("get lists/large")? == large);
+    // Somebody else's shorter lifetime is not renewed.
+    wait::until_true("the end of the other value", || Ok(!site.run("list lists/*")?.contains("brief")))?;
     Ok(())
 }

@@ -130,11 +130,13 @@ impl PathInput {
         self.with_scanner(Scanner::scan).await?
     }
 
-    /// Scans until the files are the same as at the scan before, or as `known`.
-    async fn scan_until_quiet(&self, mut known: Option<Snapshot>) -> Result<Snapshot, SyncError> {
+    /// Scans until the files are the same as at the scan before, or as `known`. The time since the reading `began`
+    /// counts as waiting for a writer.
+    async fn scan_until_quiet(&self, mut known: Option<Snapshot>, began: Instant) -> Result<Snapshot, SyncError> {
         for _ in 0..MAX_UNQUIET_SCANS {
             let scanned = self.scan().await;
-            if scanned.as_ref().ok() == known.as_ref() {
+            let has_timed_out = !self.writer_timeout.is_zero() && began.elapsed() >= self.writer_timeout;
+            if scanned.as_ref().ok() == known.as_ref() || has_timed_out {
                 return scanned;
             }
             known = scanned.ok();
@@ -144,9 +146,8 @@ impl PathInput {
     }
 
     /// Returns a snapshot that had no writer after it was taken. Whoever reads it notices any later write.
-    async fn wait_for_writers(&self, mut snapshot: Snapshot) -> Result<Snapshot, SyncError> {
+    async fn wait_for_writers(&self, mut snapshot: Snapshot, began: Instant) -> Result<Snapshot, SyncError> {
         let timeout = self.writer_timeout;
-        let began = Instant::now();
         let mut is_announced = false;
         loop {
             let look_began = Instant::now();
@@ -161,17 +162,21 @@ impl PathInput {
                 is_announced = true;
             }
             sleep(pause_after(look_began).min(remaining)).await;
-            snapshot = self.scan_until_quiet(Some(snapshot)).await?;
+            snapshot = self.scan_until_quiet(Some(snapshot), began).await?;
         }
     }
 
     async fn scan_when_complete(&self) -> Result<Snapshot, SyncError> {
-        let snapshot =
-            if self.has_read { self.scan_until_quiet(self.last_read.clone()).await? } else { self.scan().await? };
+        let began = Instant::now();
+        let snapshot = if self.has_read {
+            self.scan_until_quiet(self.last_read.clone(), began).await?
+        } else {
+            self.scan().await?
+        };
         if self.last_read.as_ref() == Some(&snapshot) || self.writer_timeout.is_zero() {
             return Ok(snapshot);
         }
-        self.wait_for_writers(snapshot).await
+        self.wait_for_writers(snapshot, began).await
     }
 
     async fn check_exposure(&self, snapshot: Snapshot) -> Result<Snapshot, SyncError> {

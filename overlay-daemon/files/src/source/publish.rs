@@ -185,7 +185,7 @@ impl Source {
 
 /// The version with which a sync writes.
 pub(crate) struct TakenVersion {
-    version: Version,
+    pub(super) version: Version,
     at: Instant,
 }
 

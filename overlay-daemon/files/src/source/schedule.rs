@@ -146,7 +146,8 @@ impl Source {
             return;
         }
         match self.renew().await {
-            Ok(()) => schedule.handle_write(Instant::now()),
+            Ok(true) => schedule.handle_write(Instant::now()),
+            Ok(false) => {}                   // The next failed attempt looks again.
             Err(ValueError::Unknown(_)) => {} // There is no whole version to keep.
             Err(error) => self.log.warn(format!("the last version of {} is not renewed: {error}", self.keys)),
         }

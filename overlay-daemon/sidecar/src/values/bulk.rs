@@ -104,10 +104,12 @@ pub(crate) async fn fill(
     token: BearerToken,
     request: Request,
 ) -> Result<Json<Written>, Problem> {
-    let Parameters { options, complete, .. } = Parameters::of(&request, &["ttl", "complete"])?;
+    let Parameters { options, complete, has_idempotency_key, .. } = Parameters::of(&request, &["ttl", "complete"])?;
     let values = values(&sidecar, &token);
     let (body, mut room) = Body::read(&sidecar, request).await?;
-    let body = Body { input: body.input.or_object(), ..body };
+    let input = body.input.or_object();
+    let input = if has_idempotency_key { input.idempotent() } else { input };
+    let body = Body { input, ..body };
     let (set, written) = body.load(&values, complete.as_ref()).await?;
     room.memory.set(set.bytes());
     values.set_all(&set, complete, options).await?;

@@ -15,6 +15,7 @@ use crate::publish::idempotency_key;
 #[derive(Default)]
 pub(super) struct Parameters {
     pub(super) options: SetOptions,
+    pub(super) has_idempotency_key: bool,
     pub(super) object: Option<ObjectName>,
     pub(super) complete: Option<TopicFilter>,
     pub(super) version: Option<Version>,
@@ -34,6 +35,7 @@ impl Parameters {
         let mut own = Self::default();
         if let Some(key) = idempotency_key(headers)? {
             own.options = own.options.with_idempotency_key(key);
+            own.has_idempotency_key = true;
         }
         for (name, value) in form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes()) {
             let wrong = |advice: &dyn Display| Problem::bad_request(format!("{name}={} {advice}", excerpt(&value)));

@@ -20,7 +20,6 @@ use tokio_util::io::InspectReader;
 
 use super::args::{BackupArgs, RestoreArgs};
 use super::bulk::replace_with;
-use super::read::warn;
 use super::{READ_BYTES, cannot_read, confirm_all};
 use crate::cli::destination::{Destination, output_path};
 use crate::cli::error::CliError;
@@ -45,7 +44,9 @@ pub(super) async fn backup(values: &Values, args: BackupArgs) -> Result<(), CliE
         return Err(CliError::Usage("a backup is an archive: pass --output FILE".to_owned()));
     }
     let (listed, state) = values.list(vec![args.prefix.clone()]).await?;
-    warn(&state);
+    if let Some(doubt) = state.doubt() {
+        return Err(CliError::Failed(format!("the values may be stale, so no backup is written: {doubt}")));
+    }
     // After a data loss, a regular job must not replace the last good backup with an empty one.
     if listed.is_empty() {
         return Err(CliError::Failed(format!("{} has no values, so no backup is written", args.prefix)));
@@ -105,7 +106,6 @@ fn index_line(value: &Value) -> String {
     }
     if let Some(name) = value.object() {
         line["object"] = name.to_string().into();
-        line["size"] = value.size().into();
     }
     if let Some(content) = value.bytes() {
         line["data_base64"] = STANDARD.encode(content).into();

@@ -139,5 +139,15 @@ fn a_saved_list_restores_what_it_has_and_names_the_rest() -> Result<()> {
         let mut response = app.send("PUT", &replace, body.as_bytes(), &[("content-type", "application/x-ndjson")])?;
         ensure!(response.status() == status, "{}", response.body_mut().read_to_string()?);
     }
+    let brief = small.iter().find(|line| line.contains("revoked/brief")).context("no brief value")?;
+    let pretty = small.iter().find(|line| line.contains("revoked/pretty")).context("no pretty value")?;
+    let headers = [("content-type", "application/x-ndjson"), ("idempotency-key", "1")];
+    for (method, path, body, cause) in
+        [("PUT", &*app.begin("revoked/*")?, brief, "passed its end"), ("POST", "/values", pretty, "Idempotency-Key")]
+    {
+        let mut response = app.send(method, path, body.as_bytes(), &headers)?;
+        let text = response.body_mut().read_to_string()?;
+        ensure!(response.status() == 400 && text.contains(cause), "{text}");
+    }
     check_ends(&before, &app.list("revoked/*")?)
 }

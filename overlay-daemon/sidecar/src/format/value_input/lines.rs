@@ -92,7 +92,7 @@ impl<'a> Line<'a> {
             Some(expires) => chosen_end(expires, self.version).map_err(wrong)?,
             None => None,
         };
-        Ok(Member { key, content_type, content, expires_ms })
+        Ok(Member { key, content_type, content, expires_ms, is_listed: self.version.is_some() })
     }
 }
 

@@ -16,6 +16,8 @@ pub(super) struct Member<'a> {
     pub(super) content: Content<'a>,
     /// The end that its writer has chosen, in milliseconds since 1970.
     pub(super) expires_ms: Option<u64>,
+    /// Whether it is from a saved list.
+    pub(super) is_listed: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]

@@ -20,6 +20,10 @@ use remarks::Remarks;
 /// After so many members, other tasks get their turn.
 const MEMBERS_PER_TURN: usize = 1_024;
 const EXPIRED: &str = "left out, because the time in expires has passed";
+const ALL_EXPIRED: &str = "every value of this list has passed its end, so no key has changed. To give them new \
+                           lifetimes, remove expires from the lines";
+const NOT_REPEATABLE: &str = "a request with an Idempotency-Key can't have expires, since each repetition would have \
+                              other lifetimes: use ttl, or replace the prefix";
 const INVALID_JSON: &str = "not valid JSON, although the content type says so";
 
 /// How the input holds its values.
@@ -38,6 +42,8 @@ pub struct Input {
     layout: Layout,
     /// The time from which the remaining lifetimes are counted.
     now_ms: u64,
+    /// Whether each repetition of the request must give the same values.
+    is_idempotent: bool,
 }
 
 /// The values of an [`Input`], ready to be written.
@@ -60,8 +66,8 @@ impl Input {
         let now_ms = Clock::start().unix_ms();
         match text.trim_ascii() {
             "" => Err(ValueError::Invalid("the input is empty: to say that there are no keys, give {}".to_owned())),
-            "{}" => Ok(Self { text, layout: Layout::Object, now_ms }),
-            _ => Ok(Self { text, layout, now_ms }),
+            "{}" => Ok(Self { text, layout: Layout::Object, now_ms, is_idempotent: false }),
+            _ => Ok(Self { text, layout, now_ms, is_idempotent: false }),
         }
     }
 
@@ -69,6 +75,11 @@ impl Input {
     #[must_use]
     pub fn as_of(self, version: Version) -> Self {
         Self { now_ms: version.unix_ms(), ..self }
+    }
+
+    /// Refuses lifetimes that depend on the present time.
+    pub(crate) fn idempotent(self) -> Self {
+        Self { is_idempotent: true, ..self }
     }
 
     /// The most memory that [`Self::load`] takes beside this text.
@@ -123,16 +134,21 @@ impl Input {
         let mut hashes = Vec::with_capacity(max_members(self.text.as_bytes()));
         let mut skipped_targets = 0_usize;
         let mut remarks = Remarks::default();
+        let mut has_expired_list = false;
         for member in self.members() {
-            let Member { key, content_type, content, expires_ms } = member.map_err(ValueError::Invalid)?;
+            let Member { key, content_type, content, expires_ms, is_listed } = member.map_err(ValueError::Invalid)?;
             check_within(&key, prefix)?;
             if is_target(key.as_str()) && self.skips_targets(prefix) {
                 skipped_targets += 1;
                 continue;
             }
+            if self.is_idempotent && expires_ms.is_some() {
+                return Err(ValueError::Invalid(NOT_REPEATABLE.to_owned()));
+            }
             let ttl_ms = expires_ms.map(|expires_ms| expires_ms.saturating_sub(self.now_ms));
             if ttl_ms == Some(0) {
                 remarks.add(&key, EXPIRED);
+                has_expired_list |= is_listed;
                 continue;
             }
             set.set_next_ttl_ms(ttl_ms);
@@ -155,6 +171,10 @@ impl Input {
             if hashes.len() % MEMBERS_PER_TURN == 0 {
                 yield_now().await;
             }
+        }
+        // The list may be older than the mesh's maxLifetime. Nobody restores it in order to delete all keys.
+        if has_expired_list && hashes.is_empty() {
+            return Err(ValueError::Invalid(ALL_EXPIRED.to_owned()));
         }
         let members = hashes.len();
         hashes.sort_unstable();

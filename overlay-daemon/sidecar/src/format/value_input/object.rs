@@ -55,6 +55,7 @@ impl<'a> Members<'a> {
             content_type: JSON.into(),
             content: Content::Bytes(json.get().as_bytes().into()),
             expires_ms: None,
+            is_listed: false,
         })
     }
 }

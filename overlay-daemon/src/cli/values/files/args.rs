@@ -111,7 +111,7 @@ pub struct SyncArgs {
     #[arg(long, value_name = "PATTERN")]
     pub(super) exclude: Vec<Exclude>,
     /// How long to wait for a program to close a file that it writes. The sync then fails, while --watch warns and goes
-    /// on waiting. 0s syncs open files as they are [default: 60s]
+    /// on waiting. With --watch, it is at most a quarter of --ttl. 0s syncs open files as they are [default: 60s]
     #[arg(long, value_name = "DURATION", value_parser = overlay_service::duration::parse_any)]
     pub(super) writer_timeout: Option<Duration>,
     /// Accept files that other users can't read, although their copies may be readable. See --mode of 'value follow'

@@ -232,6 +232,10 @@ fn a_private_file_is_synced_only_on_request() -> Result<()> {
         set_mode(name, public)?;
         wait::until_true("the readable file", || Ok(site.run("get watched/tls/key")? == cause))?;
     }
+    site.write("home/key", "secret")?;
+    set_mode("home", 0o700)?;
+    std::os::unix::fs::symlink("../home/key", site.path("conf/link"))?;
+    ensure!(site.fail("sync conf once/*")?.contains("home has the mode 700"));
     set_mode("conf/tls/key", 0o600)?;
     ensure!(site.fail("sync conf/tls/key once/file")?.contains("has the mode 600"));
     Ok(())

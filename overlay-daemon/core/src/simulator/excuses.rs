@@ -48,7 +48,7 @@ impl Separation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Exemption {
     /// Both holders have ended, and nobody has heard of either.
-    UnheardHolders,
+    BothUnheard,
     /// Both holders have ended, and nobody has heard of one whose predecessor drained. To the survivors, that looks
     /// like a restart and a single crash.
     UnheardSuccessor,
@@ -138,7 +138,7 @@ impl GroundTruth {
         let unheard = holders.without(self.heard_by_survivors).without(heard_by_application);
         let are_all_unheard = unheard == holders;
         if are_all_unheard {
-            return Some(Exemption::UnheardHolders);
+            return Some(Exemption::BothUnheard);
         }
         if unheard.overlaps(self.added) {
             return Some(Exemption::UnheardNewcomer);

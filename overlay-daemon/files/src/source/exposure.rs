@@ -1,5 +1,6 @@
 //! Refuses files that a sync would show to more readers than their owner may expect.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -32,7 +33,8 @@ pub(super) fn check(root: &Path, snapshot: &Snapshot, private: Private) -> Resul
 }
 
 fn check_modes(root: &Path, paths: &[PathBuf]) -> Result<(), SyncError> {
-    let mut private = paths.iter().filter_map(|path| Some((path, private_mode(root, path)?)));
+    let linked_folders = folders_behind_links(root, paths);
+    let mut private = paths.iter().chain(&linked_folders).filter_map(|path| Some((path, private_mode(root, path)?)));
     let Some((path, mode)) = private.next() else { return Ok(()) };
     let others = match private.count() {
         0 => String::new(),
@@ -43,6 +45,17 @@ fn check_modes(root: &Path, paths: &[PathBuf]) -> Result<(), SyncError> {
          --allow-private, and give the followers --mode 600 if it is a secret",
         path.display()
     )))
+}
+
+/// The folders that have the targets of links, apart from those that have `root` too.
+fn folders_behind_links(root: &Path, paths: &[PathBuf]) -> BTreeSet<PathBuf> {
+    let Ok(real_root) = root.canonicalize() else { return BTreeSet::new() };
+    let mut folders = BTreeSet::new();
+    for target in paths.iter().filter(|path| path.is_symlink()).filter_map(|link| link.canonicalize().ok()) {
+        let above = target.ancestors().skip(1).take_while(|folder| !real_root.starts_with(folder));
+        folders.extend(above.map(Path::to_owned));
+    }
+    folders
 }
 
 /// The mode of a file that others can't read, or of a folder that hides its files from them. The folder `root` itself

@@ -154,13 +154,13 @@ impl PathInput {
             let scanned = snapshot.clone();
             let mut unfinished = self.with_scanner(move |scanner| scanner.writers.unfinished(&scanned.paths())).await?;
             let Some(path) = unfinished.pop_first() else { return Ok(snapshot) };
-            let Some(remaining) = timeout.checked_sub(began.elapsed()) else {
-                return Err(SyncError::Unfinished { path, timeout });
-            };
             if !is_announced {
                 self.log.info(format!("waiting for a program to close {}", path.display()));
                 is_announced = true;
             }
+            let Some(remaining) = timeout.checked_sub(began.elapsed()) else {
+                return Err(SyncError::Unfinished { path, timeout });
+            };
             sleep(pause_after(look_began).min(remaining)).await;
             snapshot = self.scan_until_quiet(Some(snapshot), began).await?;
         }

@@ -34,8 +34,8 @@ const ANY_INDEX: &str = "values.v";
 const OBJECTS: &str = "objects/";
 /// The size of a header in tar. Contents are padded to a multiple of it.
 const BLOCK_BYTES: usize = 512;
-const NO_BACKUP: &str = "it is no archive of 'value backup'. To restore the output of 'value list -o json', run \
-                         'value replace PREFIX --lines -- cat FILE'";
+const NO_BACKUP: &str = "it is no archive of 'value backup', or is still compressed. To restore the output of \
+                         'value list -o json', run 'value replace PREFIX --lines -- cat FILE'";
 const CUT_OFF: &str = "the backup is incomplete. No key has changed";
 
 pub(super) async fn backup(values: &Values, args: BackupArgs) -> Result<(), CliError> {
@@ -153,9 +153,13 @@ pub(super) async fn restore(values: &Values, args: RestoreArgs) -> Result<(), Cl
     // Only the end shows that the file has not changed meanwhile.
     tokio::io::copy(&mut archive, &mut tokio::io::sink()).await.map_err(&unreadable)?;
 
-    let index = Input::decode(index, Layout::Lines)?;
+    let index = Input::decode(index, Layout::Lines)?.of_backup();
     let version = values.begin_replace(&args.prefix).await?;
-    replace_with(values, &args.prefix, version, index, SetOptions::default()).await
+    let restored = replace_with(values, &args.prefix, version, index, SetOptions::default()).await?;
+    if !args.quiet {
+        stderr::print_line(format_args!("values restored: {restored}. All other keys of {} are deleted", args.prefix));
+    }
+    Ok(())
 }
 
 /// A file of a backup.
@@ -193,7 +197,8 @@ async fn restore_object(
     content: &mut Take<impl AsyncRead + Unpin>,
     progress: &ProgressBars,
 ) -> Result<(), CliError> {
-    if values.lease(name).await?.is_some() {
+    // If the lease fails, the upload either mends the cause or names it.
+    if matches!(values.lease(name).await, Ok(Some(_))) {
         return Ok(());
     }
     let size = content.limit();

@@ -47,23 +47,24 @@ pub(super) async fn replace(values: &Values, args: ReplaceArgs) -> Result<(), Cl
                 Err(CliError::Value(ValueError::Outdated(reason))) if exports < MAX_EXPORTS => {
                     stderr::print_line(format_args!("warning: the command is run again: {reason}"));
                 }
-                replaced => return replaced,
+                replaced => return replaced.map(drop),
             }
         }
     })
     .await
 }
 
-/// Gives the prefix the keys of the input.
+/// Gives the prefix the keys of the input, and returns how many those are.
 pub(super) async fn replace_with(
     values: &Values,
     prefix: &TopicFilter,
     version: Version,
     input: Input,
     options: SetOptions,
-) -> Result<(), CliError> {
+) -> Result<usize, CliError> {
     let set = load_or_salvage(values, input.as_of(version), Some(prefix), &options).await?;
-    Ok(values.replace(prefix, version, &set, options).await?)
+    values.replace(prefix, version, &set, options).await?;
+    Ok(set.len())
 }
 
 /// Returns the values of the input. If it is a saved list whose large contents are lost, this sets the other values

@@ -128,7 +128,11 @@ fn a_saved_list_restores_what_it_has_and_names_the_rest() -> Result<()> {
     ensure!(code == Some(1) && names_all.iter().all(|part| text.contains(part)), "{text}");
     wait::until_true("the small values", || Ok(app.answer("GET", "/values/revoked/default", "")?.0 == 200))?;
     // A value that was not restored must not look deleted.
-    app.expect("GET", "/values/revoked/large", "", (503, "source"))?;
+    wait::until_text("source", || {
+        let (status, text) = app.answer("GET", "/values/revoked/large", "")?;
+        ensure!(status == 503, "{status}: {text}");
+        Ok(text)
+    })?;
     ensure!(String::from_utf8_lossy(&saved.stderr).contains("'value backup'"), "{saved:?}");
 
     // The request may be repeated, although the remaining lifetimes shrink.

@@ -20,7 +20,7 @@ use remarks::Remarks;
 /// After so many members, other tasks get their turn.
 const MEMBERS_PER_TURN: usize = 1_024;
 const EXPIRED: &str = "left out, because the time in expires has passed";
-const ALL_EXPIRED: &str = "every value of this list has passed its end, so no key has changed. To give them new \
+const ALL_EXPIRED: &str = "every saved value has passed its end, so no key has changed. To give them new \
                            lifetimes, remove expires from the lines";
 const NOT_REPEATABLE: &str = "a request with an Idempotency-Key can't have expires, since each repetition would have \
                               other lifetimes: use ttl, or replace the prefix";
@@ -44,6 +44,7 @@ pub struct Input {
     now_ms: u64,
     /// Whether each repetition of the request must give the same values.
     is_idempotent: bool,
+    is_backup: bool,
 }
 
 /// The values of an [`Input`], ready to be written.
@@ -66,8 +67,8 @@ impl Input {
         let now_ms = Clock::start().unix_ms();
         match text.trim_ascii() {
             "" => Err(ValueError::Invalid("the input is empty: to say that there are no keys, give {}".to_owned())),
-            "{}" => Ok(Self { text, layout: Layout::Object, now_ms, is_idempotent: false }),
-            _ => Ok(Self { text, layout, now_ms, is_idempotent: false }),
+            "{}" => Ok(Self { text, layout: Layout::Object, now_ms, is_idempotent: false, is_backup: false }),
+            _ => Ok(Self { text, layout, now_ms, is_idempotent: false, is_backup: false }),
         }
     }
 
@@ -75,6 +76,12 @@ impl Input {
     #[must_use]
     pub fn as_of(self, version: Version) -> Self {
         Self { now_ms: version.unix_ms(), ..self }
+    }
+
+    /// Treats its lines like those of a saved list.
+    #[must_use]
+    pub fn of_backup(self) -> Self {
+        Self { is_backup: true, ..self }
     }
 
     /// Refuses lifetimes that depend on the present time.
@@ -148,7 +155,7 @@ impl Input {
             let ttl_ms = expires_ms.map(|expires_ms| expires_ms.saturating_sub(self.now_ms));
             if ttl_ms == Some(0) {
                 remarks.add(&key, EXPIRED);
-                has_expired_list |= is_listed;
+                has_expired_list |= is_listed || self.is_backup;
                 continue;
             }
             set.set_next_ttl_ms(ttl_ms);
@@ -172,7 +179,7 @@ impl Input {
                 yield_now().await;
             }
         }
-        // The list may be older than the mesh's maxLifetime. Nobody restores it in order to delete all keys.
+        // Nobody restores values in order to delete all keys.
         if has_expired_list && hashes.is_empty() {
             return Err(ValueError::Invalid(ALL_EXPIRED.to_owned()));
         }

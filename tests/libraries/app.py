@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from subprocess import PIPE
 
-from mesh import DEADLINE, Process, until
+from mesh import DEADLINE, PROGRAMS, Process, until
 
 HERE = Path(__file__).parent
 # tests/libraries/run has installed the built packages there.
@@ -30,6 +30,8 @@ COMMANDS = {
     "node": ["node", INSTALLED / "app.mjs"],
     "go": [INSTALLED / "app"],
 }
+# Cargo builds it. It has the commands for caches only, so it takes no part in a loop over the others.
+RUST_COMMAND = [PROGRAMS / "library-app"]
 
 
 def stored(data, version):
@@ -78,7 +80,8 @@ class Load:
 class App:
     def __init__(self, language, log, environment):
         self.language = language
-        self.process = Process(COMMANDS[language], log, environment, stdin=PIPE, stdout=PIPE)
+        command = RUST_COMMAND if language == "rust" else COMMANDS[language]
+        self.process = Process(command, log, environment, stdin=PIPE, stdout=PIPE)
         # What the cache's loader reads.
         self.database = {}
         # The key of each load, and the keys of each call of `load_many`.

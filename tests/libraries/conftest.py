@@ -1,4 +1,7 @@
-"""The fixtures. A test with `app` or `language` runs once for each library, and twice for Python's."""
+"""The fixtures. A test with `app` or `language` runs once for each library, and twice for Python's.
+
+For Rust, only the tests of caches run: see `applies_to_rust`.
+"""
 
 import itertools
 import shutil
@@ -15,6 +18,37 @@ from mesh import Mesh, Process, Sidecar
 from relay import Relay
 
 LIBRARY = {"PYTHONPATH": str(INSTALLED / "python"), "PYTHONFAULTHANDLER": "1"}
+FILES_FOR_RUST = {
+    f"test_{subject}.py"
+    for subject in ["cache", "get_many", "heartbeats", "invalidate", "loads", "nesting", "outage", "wait"]
+}
+OTHER_TESTS_FOR_RUST = {
+    "test_a_missing_variable_does_not_choose_it",
+    "test_no_other_client_can_be_given_an_outage",
+    "test_busy_readers_of_a_cache_get_no_value_beyond_the_bound",
+}
+NOT_FOR_RUST = {
+    # A string of Rust is always valid.
+    "test_invalidate_refuses_a_key_that_no_message_can_name",
+    # A watch of Rust lasts until it is dropped.
+    "test_closing_ends_a_wait[rust-watch-client]",
+    # A task of tokio inherits nothing from the task that spawns it.
+    "test_a_task_of_a_running_loader_reads_the_database",
+}
+
+
+def applies_to_rust(item):
+    # That library has a session through its sidecar, and sends no requests that the relay could read.
+    if "relay" in item.fixturenames or {item.name, item.originalname} & NOT_FOR_RUST:
+        return False
+    return item.path.name in FILES_FOR_RUST or item.originalname in OTHER_TESTS_FOR_RUST
+
+
+def pytest_collection_modifyitems(items):
+    def is_in_rust(item):
+        return hasattr(item, "callspec") and item.callspec.params.get("language") == "rust"
+
+    items[:] = [item for item in items if not is_in_rust(item) or applies_to_rust(item)]
 
 
 @contextmanager
@@ -110,7 +144,7 @@ def world(tmp_path):
         assert not shows_token, f"{app.language} shows a token"
 
 
-@pytest.fixture(params=COMMANDS)
+@pytest.fixture(params=[*COMMANDS, "rust"])
 def language(request):
     return request.param
 

@@ -5,7 +5,7 @@ import time
 import pytest
 from mesh import DEADLINE, until
 
-CAN_CANCEL = pytest.mark.parametrize("language", ["asyncio", "go"])
+CAN_CANCEL = pytest.mark.parametrize("language", ["asyncio", "go", "rust"])
 
 
 @pytest.fixture

@@ -89,7 +89,7 @@ def test_a_load_in_trouble_fails_nobody_else(away, position, how):
     assert [each.result(DEADLINE) for each in calls.values()] == ["first"] * len(calls)
 
 
-@pytest.mark.parametrize("language", ["asyncio", "go"])
+@pytest.mark.parametrize("language", ["asyncio", "go", "rust"])
 def test_nobody_hangs_because_all_waiters_have_given_up(away):
     call, load = away.begin_load("hot")
     away.hold("hot")

@@ -23,7 +23,8 @@ def test_a_wait_outlasts_an_outage_and_one_that_does_not_says_why(app, sidecar, 
     sidecar.process.end()
     app.until_current(what, False)
     patient = app.start("wait_until_current", what=what, timeout=DEADLINE)
-    until(lambda: "sidecar" in app.failure("wait_until_current", what=what, timeout=0.5).detail)
+    missing = "no daemon answers" if app.language == "rust" else "sidecar"
+    until(lambda: missing in app.failure("wait_until_current", what=what, timeout=0.5).detail)
     assert not patient.done()
     sidecar.start()
     assert patient.result(DEADLINE) is None
@@ -57,7 +58,7 @@ def test_closing_ends_a_wait(app, sidecar, what, name, closed):
     assert "closed" in app.failure("wait_until_current", what=what, timeout=10 * DEADLINE).detail
 
 
-@pytest.mark.parametrize("language", ["asyncio", "node", "go"])
+@pytest.mark.parametrize("language", ["asyncio", "node", "go", "rust"])
 def test_a_cancelled_wait_ends_nothing_else(app, sidecar, what, name):
     open_current(app, what, name)
     sidecar.process.end()

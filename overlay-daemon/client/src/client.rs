@@ -17,6 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::cache_registry::{CacheRegistry, NotInMemory};
 use super::connection::attempts::Attempts;
 use super::connection::endpoint::{AnySession, ByteStream, ConnectError, Connector, Endpoint, MeshEndpoint, Route};
 use super::connection::tunnel::Tunnel;
@@ -31,7 +32,7 @@ use super::subscribe::driver::{Driver, SubscribeError};
 use super::subscribe::position::Checkpoint;
 use super::subscribe::subscription::{SubscribeOptions, Subscription};
 use super::timeouts;
-use super::token::{Token, TokenFile, UnverifiedClaims};
+use super::token::{FixedToken, Token, TokenFile, UnverifiedClaims};
 use super::values::{self, Values};
 
 /// Commands that wait for the publishing task. Messages are limited before.
@@ -57,6 +58,7 @@ struct Shared {
     nonces: Nonces,
     values: OnceLock<Arc<values::Cache>>,
     copies: Arc<values::Copies>,
+    caches: CacheRegistry,
     /// None until it is first needed.
     publisher: Mutex<Option<PublisherTask>>,
 }
@@ -91,8 +93,33 @@ impl Client {
         Self::with_route(Route::Direct(endpoint), token.into())
     }
 
-    /// A client that reaches the mesh through the sidecar at `url`, which is `$OVERLAY_URL` in an application's pod. Its token
-    /// is the file that `$OVERLAY_TOKEN_FILE` names.
+    /// A client of the pod's sidecar, from the variables `OVERLAY_URL` and `OVERLAY_TOKEN_FILE`.
+    ///
+    /// # Errors
+    /// One of the two is not set.
+    pub fn from_env() -> Result<Self, EnvError> {
+        let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).ok_or(EnvError(name));
+        let url = variable("OVERLAY_URL")?;
+        let label = "OVERLAY_TOKEN_FILE";
+        Ok(Self::sidecar(url.to_string_lossy(), TokenFile { label, path: variable(label)?.into() }))
+    }
+
+    /// A client for unit tests, which needs no mesh. Its [caches](Self::cache) are current at once, and invalidate each
+    /// other. It has no messages, values or objects, so calls for those fail.
+    #[must_use]
+    pub fn in_memory() -> Self {
+        Self::with_route(Route::InMemory, Token::Fixed(FixedToken::default()))
+    }
+
+    /// Begins or ends an outage for the caches of [a client in memory](Self::in_memory), with the reason `partition`.
+    ///
+    /// # Errors
+    /// This is any other client.
+    pub fn set_current(&self, is_current: bool) -> Result<(), NotInMemory> {
+        self.shared.caches.set_current(is_current)
+    }
+
+    /// A client that reaches the mesh through the sidecar at `url`, which is `http://HOST:PORT`.
     #[must_use]
     pub fn sidecar(url: impl Into<String>, token: impl Into<Token>) -> Self {
         let token = token.into();
@@ -100,6 +127,7 @@ impl Client {
     }
 
     fn with_route(route: Route, token: Token) -> Self {
+        let caches = CacheRegistry::new(matches!(route, Route::InMemory));
         let connector = Arc::new(Connector::new(route));
         let backlog = Arc::default();
         Self {
@@ -109,6 +137,7 @@ impl Client {
                 nonces: Nonces::default(),
                 values: OnceLock::new(),
                 copies: Arc::default(),
+                caches,
                 publisher: Mutex::default(),
             }),
             token,
@@ -316,13 +345,28 @@ impl Client {
 
     /// Closes the session for publishing. Messages without an answer are given up: await their receipts first.
     /// Otherwise, those that a daemon may have get [`PublishError::Unknown`], and the others [`PublishError::Closed`].
+    ///
+    /// This also closes the client's caches, and waits up to 5 s for the keys that they have not sent yet.
     pub async fn close(self) {
+        self.shared.caches.close().await;
         let has_started = self.shared.publisher().is_some();
         if has_started {
             let (done, closed) = oneshot::channel();
             let _ = self.publisher().send(Command::Close(done)).await;
             let _ = closed.await;
         }
+    }
+
+    pub(crate) fn caches(&self) -> &CacheRegistry {
+        &self.shared.caches
+    }
+
+    pub(crate) fn tenant(&self) -> TenantId {
+        self.tenant
+    }
+
+    pub(crate) fn publish_timeout(&self) -> Duration {
+        self.publish_timeout
     }
 
     /// The commands of the publishing task. This starts the task, and starts it again if it has ended although the
@@ -333,6 +377,14 @@ impl Client {
         publisher.get_or_insert_with(|| PublisherTask::start(&self.shared)).commands.clone()
     }
 }
+
+/// A variable that [`Client::from_env`] needs is not set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "set {0}: give the pod a sidecar, or run the program under 'overlay-operator local -- COMMAND'. A unit test can use \
+     Client::in_memory()"
+)]
+pub struct EnvError(&'static str);
 
 /// Room for one message, from [`Client::reserve`]. The time until it is used doesn't count for the publish timeout.
 #[derive(Debug)]

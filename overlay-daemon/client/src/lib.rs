@@ -24,8 +24,8 @@
 //! # }
 //! ```
 //!
-//! A [`Client`] connects by a Unix socket, through a [sidecar](Client::sidecar), or over the network with [`Client::remote`].
-//! [`Endpoint`] has more choices.
+//! A [`Client`] connects through [the pod's sidecar](Client::from_env), by a Unix socket, or over the network with
+//! [`Client::remote`]. [`Endpoint`] has more choices.
 //! A client reconnects by itself, also to another daemon of the mesh. It repeats messages until the mesh has accepted
 //! them, and subscribers get each once and in order. Subscriptions go on where they were interrupted.
 //!
@@ -33,7 +33,8 @@
 //! [`Subscription::next_update`]. To go on in another process, save its [`Checkpoint`] and call [`Client::resume`].
 //!
 //! What is larger than a message is put and read by name: see [`Objects`]. What a program needs whenever it starts, such as
-//! a flag, is set and watched by key: see [`Values`].
+//! a flag, is set and watched by key: see [`Values`]. A [`Cache`] keeps what a program has read from its database,
+//! and all replicas invalidate it together.
 //!
 //! Underneath is a [`Session`], which speaks OAP/1 as `docs/client-protocol.md` describes it.
 //!
@@ -50,6 +51,8 @@ mod elapsed;
 mod doubt;
 #[doc(hidden)]
 pub mod content;
+mod currency;
+mod cache_registry;
 
 mod connection;
 
@@ -59,17 +62,21 @@ mod objects;
 mod values;
 
 mod client;
+mod cache;
 
 #[cfg(test)]
 mod protocol_examples;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
-pub use client::{Client, Receipt, Reservation};
+pub use cache::{Cache, CacheBuilder, CacheStats};
+pub use cache_registry::NotInMemory;
+pub use client::{Client, EnvError, Receipt, Reservation};
 pub use connection::attempts::{Attempts, FailedAttempt};
 pub use connection::endpoint::{AnySession, ByteStream, ConnectError, Endpoint, MeshEndpoint};
 pub use connection::session::{Session, StreamId};
 pub use connection::tunnel::TUNNEL_PROTOCOL;
+pub use currency::NotCurrent;
 pub use doubt::Doubt;
 pub use error::{PublishError, Rejection, SessionError, printable};
 pub use objects::{ObjectError, ObjectInfo, ObjectReader, ObjectWriter, Objects, PutOptions};
@@ -87,4 +94,4 @@ pub use subscribe::position::{Checkpoint, InvalidPosition, Position, PositionErr
 pub use subscribe::received::ReceivedMessage;
 pub use subscribe::subscription::{Event, SubscribeOptions, Subscription, Update};
 pub use token::{FixedToken, Token, TokenFile, UnverifiedClaims, decode_claims};
-pub use values::{Change, CopyStats, SetOptions, Value, ValueError, ValueSet, ValueState, Values, Watch};
+pub use values::{Change, CopyStats, SetOptions, Value, ValueError, ValueSet, ValueState, Values, Watch, WatchMonitor};

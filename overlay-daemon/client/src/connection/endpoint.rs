@@ -145,6 +145,8 @@ pub type AnySession = Session<Box<dyn ByteStream>>;
 pub(crate) enum Route {
     Direct(Endpoint),
     Sidecar(Tunnel),
+    /// There is no daemon.
+    InMemory,
 }
 
 /// Establishes sessions. It prefers the daemon that it used last.
@@ -221,6 +223,7 @@ impl Connector {
             Route::Direct(Endpoint::Mesh(mesh)) => return self.connect_mesh(mesh, None).await,
             Route::Direct(Endpoint::Unix(path)) => path.display().to_string(),
             Route::Sidecar(tunnel) => tunnel.url.clone(),
+            Route::InMemory => String::new(),
         };
         establish(self.connect_any().await?, name).await
     }
@@ -238,6 +241,10 @@ impl Connector {
                 let connection = tunnel.open().await;
                 Ok(Box::new(connection.map_err(|source| ConnectError::Lookup { address: tunnel.url.clone(), source })?))
             }
+            Route::InMemory => Err(ConnectError::Lookup {
+                address: "Client::in_memory".to_owned(),
+                source: io::Error::other("it has only caches: run this test under 'overlay-operator local -- COMMAND'"),
+            }),
             Route::Direct(Endpoint::Mesh(mesh)) => {
                 let (keys, addresses) = self.prepare(mesh).await?;
                 let attempt = |address| self.dial(mesh, &keys, address);
@@ -257,7 +264,7 @@ impl Connector {
         self.handle_unavailable(daemon);
         match &self.route {
             Route::Direct(Endpoint::Mesh(mesh)) => self.connect_mesh(mesh, daemon).await.ok(),
-            Route::Direct(Endpoint::Unix(_)) => None,
+            Route::Direct(Endpoint::Unix(_)) | Route::InMemory => None,
             Route::Sidecar(_) => self.attempt().await.ok().filter(|session| session.daemon() != daemon),
         }
     }

@@ -13,7 +13,7 @@
 //! | --- | --- |
 //! | `types`, `error`, `set`, `token_snapshot` | what requests take and return |
 //! | `shared_session`, `request_stream`, `sessions` | the sessions for requests, and their pool |
-//! | `feed`, `shared_memory`, `cache`, `feed_task`, `copies`, `watch` | feeds, and what reads from them |
+//! | `feed`, `shared_memory`, `cache`, `feed_task`, `copies`, `monitor`, `watch` | feeds, and what reads from them |
 //! | `handle` | [`Values`] and its settings |
 //! | `request`, `exchange` | the retries of a request, and what each attempt sends |
 //! | `read`, `contents`, `write` | the methods that applications call |
@@ -30,6 +30,7 @@ mod shared_memory;
 mod cache;
 mod feed_task;
 mod copies;
+mod monitor;
 mod watch;
 mod handle;
 mod request;
@@ -43,6 +44,7 @@ pub(crate) use copies::Copies;
 pub use copies::CopyStats;
 pub use error::ValueError;
 pub use handle::Values;
+pub use monitor::WatchMonitor;
 pub use set::ValueSet;
 pub use types::{Change, SetOptions, Value, ValueState};
 pub use watch::Watch;

@@ -10,10 +10,12 @@ use overlay_protocol::identity::TopicFilter;
 use overlay_protocol::time::Time;
 use overlay_protocol::values::{self, Answer, Kind, Mirror, ReadError, Reader};
 use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
 
 use super::cache::{Feed, OpenedReader};
 use super::error::ValueError;
 use super::feed::FeedStatus;
+use super::monitor::{CONFIRM_EVERY, Reporter, WatchMonitor};
 use super::types::{Change, Value, ValueState};
 use crate::error::Rejection;
 
@@ -34,13 +36,24 @@ pub struct Watch {
     max_bytes: u64,
     /// The kind of the entry that [`Self::next`] has last returned.
     last_kind: Option<Kind>,
+    /// None until the application asks for a monitor.
+    reporter: Option<Reporter>,
 }
 
 impl Watch {
     pub(super) fn new(opened: OpenedReader, max_bytes: u64) -> Self {
         let OpenedReader { feed, reader, changed } = opened;
         let status = feed.signals.status.subscribe();
-        Self { feed, status, mirror_changed: changed, reader, batch: VecDeque::new(), max_bytes, last_kind: None }
+        Self {
+            feed,
+            status,
+            mirror_changed: changed,
+            reader,
+            batch: VecDeque::new(),
+            max_bytes,
+            last_kind: None,
+            reporter: None,
+        }
     }
 
     /// Waits for the next change. Cancel safe.
@@ -51,9 +64,46 @@ impl Watch {
         loop {
             if let Some(change) = self.batch.pop_front() {
                 self.last_kind = if let values::Change::Entry(entry) = &change { Some(entry.kind()) } else { None };
+                if let (values::Change::State(_), Some(reporter)) = (&change, &mut self.reporter) {
+                    reporter.handle_caught_up();
+                }
                 return Ok(public_change(change));
             }
-            self.batch = self.next_batch().await?.into();
+            let batch =
+                if self.reporter.is_some() { self.next_reported_batch().await } else { self.next_batch().await };
+            self.batch = batch.inspect_err(|_| self.reporter = None)?.into();
+        }
+    }
+
+    /// Returns a handle that says whether the application's copy of these values is current. A change counts as handled
+    /// when [`Self::next`] is called again.
+    pub fn monitor(&mut self) -> WatchMonitor {
+        self.reporter.get_or_insert_with(Reporter::new).monitor.clone()
+    }
+
+    /// Like [`Self::next_batch`], and keeps the monitors up to date meanwhile.
+    async fn next_reported_batch(&mut self) -> Result<Vec<values::Change>, ValueError> {
+        loop {
+            let Some(reporter) = &mut self.reporter else { return self.next_batch().await };
+            reporter.handle_caught_up();
+            // The state is read first, so that the changes include all that it vouches for.
+            let now = reporter.now();
+            let state = self.with_mirror(|mirror, reader, time| {
+                mirror.handle_timeout(time);
+                mirror.state(reader)
+            })?;
+            let changes = self.take_changes(BATCH_BYTES)?;
+            let bytes: u64 = changes.iter().map(entry_bytes).sum();
+            if let Some(reporter) = &mut self.reporter {
+                reporter.handle_batch(state.as_ref(), bytes < BATCH_BYTES as u64, now);
+                if changes.is_empty() {
+                    reporter.handle_caught_up();
+                }
+            }
+            if !changes.is_empty() {
+                return Ok(changes);
+            }
+            timeout(CONFIRM_EVERY, self.changed()).await.unwrap_or(Ok(()))?;
         }
     }
 
@@ -230,6 +280,10 @@ impl Watch {
             }),
         }
     }
+}
+
+fn entry_bytes(change: &values::Change) -> u64 {
+    if let values::Change::Entry(entry) = change { entry.memory() } else { 0 }
 }
 
 fn public_change(change: values::Change) -> Change {

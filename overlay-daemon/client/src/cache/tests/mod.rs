@@ -1,0 +1,89 @@
+//! The rules that need exact times. `tests/libraries` judges the cache with a real mesh.
+
+mod seeded;
+
+use std::task::Waker;
+use std::time::Duration;
+
+use overlay_protocol::time::Millis;
+
+use super::flights::Step;
+use super::store::{Caller, Config, Lookup, NO_RELAY, Store};
+use crate::client::Client;
+use crate::currency::Currency;
+
+/// A store that requires a relay, and whose subscription is current for a minute.
+fn store() -> Store<u64> {
+    let mut store = Store::new(Config { max_entries: 10, ttl_ms: u64::MAX, requires_relay: true });
+    store.set_currency(Currency::Until(Millis(60_000)));
+    store
+}
+
+fn at(store: &mut Store<u64>, ms: u64) -> &mut Store<u64> {
+    store.handle_time(Millis(ms));
+    store
+}
+
+/// Reads a key whose value is the time of its load. `meanwhile` runs during a load.
+fn read_with(store: &mut Store<u64>, key: &str, ms: u64, meanwhile: impl FnOnce(&mut Store<u64>)) -> u64 {
+    let now = Millis(ms);
+    let turn = match at(store, ms).lookup(key, Caller::Application, now) {
+        Lookup::Hit(value) => return value,
+        Lookup::Miss(turn) => turn,
+    };
+    let Step::Load(start) = store.poll(turn, Waker::noop(), now) else { panic!("the only caller does not load") };
+    meanwhile(store);
+    let value = store.handle_success(key, turn, start, ms, now);
+    store.leave(turn, now);
+    value
+}
+
+fn read(store: &mut Store<u64>, key: &str, ms: u64) -> u64 {
+    read_with(store, key, ms, |_| {})
+}
+
+#[test]
+fn a_heartbeat_counts_for_5_seconds() {
+    let mut store = store();
+    assert_eq!(store.reason(Millis(0)), Some(NO_RELAY));
+    store.handle_heartbeat(Millis(0));
+    assert_eq!(read(&mut store, "a", 1), 1);
+    at(&mut store, 4_999).handle_heartbeat(Millis(4_999));
+    assert_eq!(read(&mut store, "a", 9_998), 1);
+    assert_eq!(read(&mut store, "a", 9_999), 9_999);
+    assert_eq!(store.reason(Millis(9_999)), Some(NO_RELAY));
+}
+
+#[test]
+fn a_late_heartbeat_revives_no_entry_and_no_load() {
+    let mut store = store();
+    store.handle_heartbeat(Millis(0));
+    read(&mut store, "a", 1);
+    read_with(&mut store, "b", 2, |store| at(store, 5_000).handle_heartbeat(Millis(5_000)));
+    assert_eq!(store.reason(Millis(5_001)), None);
+    assert_eq!([read(&mut store, "a", 5_001), read(&mut store, "b", 5_001)], [5_001; 2]);
+    assert_eq!(store.stats().flushes, 1);
+}
+
+#[test]
+fn a_heartbeat_counts_only_if_the_subscription_is_current() {
+    let mut store = store();
+    assert_eq!(store.reason(Millis(60_000)), Some("behind"));
+    store.handle_heartbeat(Millis(60_000));
+    store.set_currency(Currency::Until(Millis(70_000)));
+    assert_eq!(store.reason(Millis(60_001)), Some(NO_RELAY));
+}
+
+#[tokio::test(start_paused = true)]
+async fn by_default_an_entry_lasts_for_an_hour() {
+    let client = Client::in_memory();
+    let cache = || client.cache("rows".parse().unwrap(), async |_| Ok::<_, ()>(0));
+    let caches = [cache().build(), cache().without_ttl().build()];
+    for (seconds, want) in [(0, [1, 1]), (3_599, [1, 1]), (1, [2, 1])] {
+        tokio::time::advance(Duration::from_secs(seconds)).await;
+        for cache in &caches {
+            cache.get("a").await.unwrap();
+        }
+        assert_eq!(caches.each_ref().map(|cache| cache.stats().loads), want);
+    }
+}

@@ -41,7 +41,7 @@ updates:
         update-types: ["version-update:semver-major"]
 
   - package-ecosystem: pip
-    directories: [/overlay-daemon/sdk/python, /tests/libraries, /tests/libraries/frameworks]
+    directories: [/overlay-daemon/sdk/python, /deploy/examples/postgresql, /tests/libraries, /tests/libraries/frameworks]
     schedule: { interval: monthly }
     commit-message: { prefix: deps }
     # The library goes on accepting old versions of httptools.

@@ -236,6 +236,12 @@ tier_sdk_frameworks() {
     check "frameworks" libraries frameworks
 }
 
+tier postgresql on-demand "caches in four languages follow a real PostgreSQL, while its relay, the database and the mesh fail"
+tier_postgresql() {
+    need_languages && need pg_createcluster:postgresql && PATH=$PATH:/usr/sbin need pgbouncer && need_programs || return
+    check "the relay" libraries postgresql --numprocesses 2
+}
+
 ## The source, and other builds of it
 
 tier checks default,release "formatting, lints, documentation, links, generated files, alerts, the library's interface"

@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 import sys
+import textwrap
 
 import pytest
 from app import HERE, INSTALLED, PYTHON
@@ -52,7 +53,7 @@ def use_built_package(folder, language):
 
 
 def install_commands(language):
-    return dict(zip(FILES, blocks(section("Install"), "sh")[0].split("\n\n"), strict=True))[language]
+    return dict(zip([*FILES, "rust"], blocks(section("Install"), "sh")[0].split("\n\n"), strict=True))[language]
 
 
 # What the examples leave to their reader. Each frame prints the price before and after the first example's write.
@@ -119,6 +120,25 @@ def test_the_example_for_asyncio_works(tmp_path):
     (example,) = blocks(section("Forks and asyncio"), "python")
     source = f"import asyncio\nasync def fetch_price(key): return 3\n{example}asyncio.run(main())"
     assert run_example(tmp_path, "python", source, **use_built_package(tmp_path, "python")) == "3\n"
+
+
+def test_the_examples_for_rust_work(tmp_path):
+    source = (HERE / "rust/page.rs").read_text()
+    assert [textwrap.indent(example, "    ") in source for example in blocks(PAGE, "rust")] == [True, True]
+    printed = shell(tmp_path, f"timeout 120 {PROGRAMS}/overlay-operator local --quiet -- {PROGRAMS}/library-page")
+    assert printed == "None, current: true\n3 4\n"
+
+
+@pytest.mark.parametrize("workspace", ["", '[workspace]\nexclude = ["third_party"]'], ids=["package", "workspace"])
+def test_a_project_in_rust_finds_all_our_crates_in_its_own_folder(tmp_path, workspace):
+    begin = 'cargo init --quiet --vcs none --name app && echo "$WORKSPACE" >> Cargo.toml'
+    # With our lock file, Cargo needs only crates that it has downloaded already.
+    lock = 'cp "$CLONE/Cargo.lock" .'
+    script = f"{begin}\n{lock}\n{install_commands('rust')}\ncargo tree --prefix none"
+    tree = shell(tmp_path, script, CLONE=ROOT, WORKSPACE=workspace, CARGO_NET_OFFLINE="true")
+    folders = set(re.findall(r"^overlay-.* \((/.*?)\)", tree, re.MULTILINE))
+    assert len(folders) == 4
+    assert all(folder.startswith(str(tmp_path)) for folder in folders)
 
 
 def test_no_example_of_the_page_is_left_out():

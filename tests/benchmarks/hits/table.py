@@ -28,6 +28,7 @@ def main() -> None:
         "Python": [sys.executable, Path(__file__).with_name("hits.py")],
         "Node.js": ["node", built / "hits.mjs"],
         "Go": [built / "hits"],
+        "Rust": [built / "library-hits"],
     }
     print("| language | cache | CPU ns for each hit |\n| --- | --- | --- |")
     for language, command in commands.items():

@@ -8,11 +8,9 @@ use serde_json::Value;
 use crate::bodies::{Events, Tally};
 use crate::exchange::{Exchange, ensure_admitted};
 use crate::programs::Sidecar;
-use crate::sidecar::{DEFAULT_LIMIT, run};
+use crate::sidecar::{DEFAULT_LIMIT, SMALL_LIMIT, run};
 use crate::stored::content;
 use crate::{KIB, MIB, pace};
-
-const SMALL_LIMIT: usize = 32 * MIB;
 
 /// Each subscriber begins at another time, and so reads the history in a session of its own.
 #[test]

@@ -18,6 +18,7 @@ mod many_sidecars;
 mod sidecar;
 mod large_loads;
 mod needless_refusals;
+mod loads;
 mod uncounted;
 mod footprints;
 

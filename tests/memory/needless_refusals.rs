@@ -13,7 +13,7 @@ use crate::exchange::{Body, Exchange, ensure_admitted};
 use crate::programs::{Sidecar, confined_daemon_with, large_daemon, recommended_container};
 use crate::publisher::Publisher;
 use crate::sessions::{Dialer, Reader};
-use crate::sidecar::{DEFAULT_LIMIT, run};
+use crate::sidecar::{SMALL_LIMIT, run};
 use crate::stored::content;
 use crate::{MIB, bystander, pace};
 
@@ -62,7 +62,7 @@ fn read_flags_beside_uploads(signal: Signal) -> Result<()> {
     const READ: &str = "GET /values/flags/0";
     const LAST: &str = "GET /values/flags/9";
     // Uploads wait for only 10 s, so even a slow machine must fill the budget within that time.
-    Container::run(32 * MIB, |container| {
+    Container::run(SMALL_LIMIT, |container| {
         let daemon = large_daemon()?;
         let sidecar = Sidecar::confined(container, &daemon)?;
         // They are large enough that evicting them would make an upload fit.
@@ -95,7 +95,7 @@ fn read_flags_beside_uploads(signal: Signal) -> Result<()> {
 #[test]
 fn a_flood_of_uploads_ends_no_download_and_no_watch() -> Result<()> {
     const UPLOADS: usize = 600;
-    run(DEFAULT_LIMIT, |pod| {
+    run(SMALL_LIMIT, |pod| {
         let object = content(0, 64 * MIB);
         pod.sidecar.insist("PUT /objects?ttl=2h", &object)?;
         let request = format!("GET /objects/{}", name_of(&object[..])?);

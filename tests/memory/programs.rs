@@ -97,10 +97,10 @@ pub(crate) fn listening_address(server: &mut Process) -> Result<SocketAddr> {
 /// A sidecar that reaches its daemon over TLS, as in a pod.
 pub(crate) struct Sidecar {
     // Fields drop in this order: the process ends before its files are removed.
-    process: Process,
+    pub(crate) process: Process,
     _folder: TempDir,
     pub(crate) address: SocketAddr,
-    token: String,
+    pub(crate) token: String,
 }
 
 impl Sidecar {

@@ -16,6 +16,8 @@ use crate::{KIB, MIB, bystander, pace};
 
 /// The limit that the operator gives a sidecar by default.
 pub(crate) const DEFAULT_LIMIT: usize = 128 * MIB;
+/// The smallest limit in which the largest message is sure to fit.
+pub(crate) const SMALL_LIMIT: usize = 32 * MIB;
 /// The requests for objects that a sidecar serves at a time.
 const OBJECT_REQUESTS: usize = 16;
 

@@ -87,6 +87,29 @@ fn clippy_forbids_unbounded_channels() -> Result<()> {
     Ok(())
 }
 
+/// A tree takes up to a hundred times the size of its JSON. So no file of the sidecar that reads JSON may know such a type.
+#[test]
+fn the_sidecar_parses_no_json_into_a_tree() -> Result<()> {
+    const FOLDER: &str = "overlay-daemon/sidecar/src";
+    let names_tree = |line: &str| {
+        let is_tree = line.split(|c: char| !c.is_alphanumeric()).any(|word| matches!(word, "Value" | "Map"));
+        (line.contains("serde_json") && is_tree) || line.contains("serde(flatten") || line.contains("serde(untagged")
+    };
+    // These only write what the sidecar has to say itself.
+    let writers = ["event/render.rs", "format/doubt.rs", "format/json_line.rs", "format/value_json.rs", "framing.rs"];
+    let writers = writers.map(|file| format!("{FOLDER}/{file}"));
+    assert_eq!(without_tests(files_where(FOLDER, names_tree)?), writers);
+
+    let readers = ["serde_json::from_", "Deserialize", "parse::<Value>", "FromRequest"];
+    for writer in writers {
+        let source = read(&writer)?;
+        let code = source.split("#[cfg(test)]").next().unwrap_or_default();
+        let reader = code.lines().find(|line| readers.iter().any(|word| line.contains(word)));
+        ensure!(reader.is_none(), "{writer} knows a tree, and has: {reader:?}");
+    }
+    Ok(())
+}
+
 /// I-1, anti-scope 1.
 #[test]
 fn no_dependency_is_a_dht_or_discovers_peers() -> Result<()> {

@@ -18,14 +18,15 @@ mod tally;
 use std::fmt;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
-pub use gauge::Allocator;
+pub use gauge::{Allocator, STEP_BYTES};
 use gauge::{Gauge, Measurement, budget_in};
 use overlay_sync::{ByteCounter, CountedBytes};
 pub(crate) use stalls::Stall;
 use stalls::Stalls;
 use tally::Tally;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::stderr::print_line;
 
@@ -33,6 +34,8 @@ use crate::stderr::print_line;
 const FEW_STALLS: usize = 16;
 /// What closing a stalled connection is expected to free.
 const STALL_BYTES: u64 = 64 << 10;
+/// An evicted connection closes as soon as its task runs.
+const CLOSE_TIME: Duration = Duration::from_millis(1);
 /// Stands for no limit in an atomic.
 const NO_LIMIT: u64 = u64::MAX;
 
@@ -346,6 +349,15 @@ impl Budget {
             self.caches.evict(excess);
         }
         self.count_disconnects(self.stalls.evict(self.dangerous_excess().div_ceil(STALL_BYTES)));
+    }
+
+    /// Gets back within the limit before admitted work grows by another step, as far as evictions can do that.
+    pub async fn await_evictions(&self) {
+        self.evict_excess();
+        while self.stalls.is_closing() {
+            sleep(CLOSE_TIME).await;
+            self.evict_excess();
+        }
     }
 
     /// Counts new work that was refused for lack of memory.

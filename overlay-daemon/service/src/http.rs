@@ -19,25 +19,25 @@ use tokio_util::sync::CancellationToken;
 
 use crate::budget::Budget;
 
+mod pool;
 mod metered;
-mod invalid_head;
+mod head;
 mod tunnel;
 mod unread_body;
 mod idle;
 mod connection;
 
 use idle::IdleConnections;
-pub use metered::RECEIVE_BUFFER_BYTES;
-use metered::{Meter, MeteredStream};
+use metered::MeteredStream;
+use pool::{Account, Pool};
+pub use pool::{RECEIVE_BUFFER_BYTES, SERVED_BYTES, SPARES};
 pub use tunnel::Tunnel;
 
 /// The pause after a failed accept. The usual cause is a lack of file descriptors, and an
 /// immediate retry would fail too.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// The longest pause after an accept while uploads flood the server. They wait in the backlog, and probes still pass.
-const MAX_FLOOD_DELAY: Duration = Duration::from_millis(100);
-/// How often the server looks whether that flood is over.
-const FLOOD_INTERVAL: Duration = Duration::from_millis(1);
+/// How often a connection that waits for room looks whether the budget has some.
+const ROOM_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What happens to a new connection while there are [`Limits::max_connections`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub enum WhenFull {
 /// What a server accepts from its clients. The default suits health probes and metrics scrapes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Open connections.
+    /// Open connections. With [`WhenFull::Wait`], a small budget lowers this.
     pub max_connections: usize,
     /// What happens when one more arrives.
     pub when_full: WhenFull,
@@ -146,11 +146,16 @@ pub async fn serve(
     cancel: CancellationToken,
 ) {
     let routes = routes.into();
-    let meter = Meter::new(Arc::clone(&routes.budget));
+    let pool = Pool::new(Arc::clone(&routes.budget), !metered::has_low_water(&listener));
+    let mut is_limited = false;
     let server = Arc::new(connection::Server { routes, limits, idle: IdleConnections::new() });
     let mut connections = JoinSet::new();
     let mut oldest_first: VecDeque<AbortHandle> = VecDeque::new();
     loop {
+        if !is_limited && pool.budget.limit().is_some() {
+            metered::limit_new_sockets(&listener);
+            is_limited = true;
+        }
         let accepted = tokio::select! {
             biased;
             () = cancel.cancelled() => break,
@@ -159,7 +164,7 @@ pub async fn serve(
             accepted = listener.accept() => accepted,
         };
         let stream = match accepted {
-            Ok((stream, _)) => MeteredStream::new(stream, Arc::clone(&meter)),
+            Ok((stream, _)) => stream,
             Err(error) => {
                 on_accept_error(&error);
                 if lacks_descriptors(&error) && !connections.is_empty() {
@@ -170,10 +175,12 @@ pub async fn serve(
                 continue;
             }
         };
-        let is_full = connections.len() >= limits.max_connections;
-        if is_full && limits.when_full == WhenFull::Wait {
-            cancel.run_until_cancelled(server.idle.make_room(&mut connections)).await;
-        }
+        let account = tokio::select! {
+            biased;
+            account = await_room(&server, &pool, &mut connections) => account,
+            () = cancel.cancelled() => break,
+        };
+        let stream = MeteredStream::new(stream, account, is_limited);
         let connection = connections.spawn(Arc::clone(&server).serve(stream, cancel.child_token()));
         if limits.when_full == WhenFull::CloseOldest {
             oldest_first.retain(|connection| !connection.is_finished());
@@ -182,15 +189,22 @@ pub async fn serve(
             }
             oldest_first.push_back(connection);
         }
-        let mut delay = Duration::ZERO;
-        while delay < MAX_FLOOD_DELAY && meter.is_flooded() {
-            sleep(FLOOD_INTERVAL).await;
-            delay += FLOOD_INTERVAL;
-        }
     }
     drop(listener);
     let _ = timeout(limits.drain, async { while connections.join_next().await.is_some() {} }).await;
     connections.shutdown().await;
+}
+
+/// Waits until a further connection has a slot and its memory. Connections without a request make way for it.
+async fn await_room(server: &connection::Server, pool: &Arc<Pool>, connections: &mut JoinSet<()>) -> Account {
+    loop {
+        let slots = server.limits.max_connections.min(pool.max_connections()).max(1);
+        let has_slot = server.limits.when_full == WhenFull::CloseOldest || connections.len() < slots;
+        if has_slot && let Some(account) = pool.open_account() {
+            return account;
+        }
+        let _ = timeout(ROOM_INTERVAL, server.idle.make_room(connections)).await;
+    }
 }
 
 fn lacks_descriptors(error: &io::Error) -> bool {
@@ -215,6 +229,10 @@ mod tests {
 
     impl Server {
         async fn start(limits: Limits) -> Self {
+            Self::start_in(Arc::default(), limits).await
+        }
+
+        async fn start_in(budget: Arc<Budget>, limits: Limits) -> Self {
             let router = Router::new()
                 .route("/", get(async || "hello"))
                 .route("/length", post(async |body: String| body.len().to_string()))
@@ -223,7 +241,8 @@ mod tests {
             let address = listener.local_addr().unwrap();
             let cancel = CancellationToken::new();
             let mut tasks = JoinSet::new();
-            tasks.spawn(serve(listener, router, limits, |error| panic!("{error}"), cancel.clone()));
+            let routes = Routes::from(router).with_budget(budget);
+            tasks.spawn(serve(listener, routes, limits, |error| panic!("{error}"), cancel.clone()));
             Self { address, cancel, tasks }
         }
 
@@ -325,6 +344,39 @@ mod tests {
         assert!(!is_answered(&mut longest_idle, REQUEST).await);
         assert!(is_answered(&mut used_again, REQUEST).await);
         assert_eq!(busy.try_read(&mut [0]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    }
+
+    #[tokio::test]
+    async fn an_unfinished_head_makes_way_before_an_idle_connection() {
+        let server = Server::start(Limits { max_connections: 2, head_timeout: Duration::from_secs(300), ..KEPT }).await;
+        let clock = Server::start(KEPT).await;
+        let mut idle = server.answered_connection().await;
+        let mut unfinished = server.send("GET / HT").await;
+        clock.outlast_the_head_timeout().await;
+
+        let _new = server.answered_connection().await;
+        assert_eq!(unfinished.read(&mut [0]).await.unwrap_or(0), 0);
+        assert!(is_answered(&mut idle, REQUEST).await);
+    }
+
+    #[tokio::test]
+    async fn a_full_budget_answers_short_heads_and_refuses_long_ones() {
+        let budget = Arc::new(Budget::fixed(overlay_sync::ByteCounter::default(), 8 << 20, ()));
+        let limits = Limits { max_connections: 200, max_head_bytes: 64 << 10, linger: Some(Duration::MAX), ..KEPT };
+        let server = Server::start_in(Arc::clone(&budget), limits).await;
+        let long_request = format!("GET / HTTP/1.1\r\nconnection: close\r\nx: {}\r\n\r\n", "y".repeat(40_000));
+        assert!(server.exchange(&long_request).await.ends_with("hello"));
+        let mut kept = Vec::new();
+        for _ in 0..2 * SPARES {
+            kept.push(server.answered_connection().await);
+        }
+
+        let _others = budget.count(8 << 20);
+        for stream in &mut kept {
+            assert!(is_answered(stream, REQUEST).await && is_answered(stream, REQUEST).await);
+        }
+        let refusal = server.exchange(&long_request).await;
+        assert!(refusal.starts_with("HTTP/1.1 503 ") && refusal.contains("retry-after: 1"), "{refusal}");
     }
 
     #[tokio::test]

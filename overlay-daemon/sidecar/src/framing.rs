@@ -1,13 +1,14 @@
 //! Writes the events of a subscription as server-sent events, or as lines of JSON.
 
 use std::io::Write;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use overlay_protocol::subscriber::{Doubt, Position};
 use serde_json::{Value, json};
 
 use super::chunks::Chunks;
-use super::event::{self, Notice, POSITION};
+use super::event::{self, Line, Notice, POSITION, Unescaped};
 use super::feed::Item;
 use super::problem::Problem;
 use crate::format::content_type::{JSON_LINES, essence};
@@ -48,6 +49,8 @@ pub(super) struct Framing {
     positions: Positions,
     /// Makes the ids of notices at one position differ.
     notices: u64,
+    /// What is left of a message that is written in pieces.
+    unfinished: Option<Box<Unescaped>>,
 }
 
 impl Framing {
@@ -59,7 +62,7 @@ impl Framing {
             None if !is_lines => Positions::Ids,
             Some(false) | None => Positions::Never,
         };
-        Self { is_lines, positions, notices: 0 }
+        Self { is_lines, positions, notices: 0, unfinished: None }
     }
 
     pub(super) fn content_type(&self) -> &'static str {
@@ -132,20 +135,44 @@ impl Framing {
         // The space is optional. Programs that look for "data: " and know no position events, such as copies of the
         // released examples, see only an id without it.
         let space = if matches!(notice, Notice::Position) { "" } else { " " };
-        self.frame(&format!("event: {}\ndata:{space}", notice.name()), json.into(), position, chunks);
+        self.frame(&format!("event: {}\ndata:{space}", notice.name()), Bytes::from(json).into(), position, chunks);
+    }
+
+    /// Whether a message has begun. Nothing but [`Self::resume`] may be called then.
+    pub(super) fn is_within_message(&self) -> bool {
+        self.unfinished.is_some()
+    }
+
+    /// Adds about `bytes` of the message that has begun, and which leads to `position`.
+    pub(super) fn resume(&mut self, bytes: usize, position: &Position, chunks: &mut Chunks) {
+        if self.unfinished.as_mut().is_some_and(|rest| rest.write_piece(bytes, chunks.open())) {
+            self.unfinished = None;
+            self.end(position, chunks);
+        }
     }
 
     /// Adds the position to a JSON object. In a server-sent event, `fields` stand before the object.
-    fn frame(&self, fields: &str, mut json: Bytes, position: &Position, chunks: &mut Chunks) {
-        // Writing to a vector cannot fail.
+    pub(super) fn frame(&mut self, fields: &str, line: Line, position: &Position, chunks: &mut Chunks) {
+        let Line { mut json, unescaped, .. } = line;
+        if !self.is_lines {
+            // Writing to a vector cannot fail.
+            let _ = write!(chunks.open(), "id: {position}\n{fields}");
+        }
+        if let Some(unescaped) = unescaped {
+            self.unfinished = Some(Box::new(Arc::unwrap_or_clone(unescaped)));
+            return chunks.push(json);
+        }
+        json.truncate(json.len().saturating_sub(1));
+        chunks.push(json);
+        self.end(position, chunks);
+    }
+
+    /// Closes the object, and ends its event.
+    fn end(&self, position: &Position, chunks: &mut Chunks) {
         if self.is_lines {
-            json.truncate(json.len().saturating_sub(1));
-            chunks.push(json);
             let _ = writeln!(chunks.open(), ",\"{POSITION}\":\"{position}\"}}");
         } else {
-            let _ = write!(chunks.open(), "id: {position}\n{fields}");
-            chunks.push(json);
-            chunks.open().extend_from_slice(b"\n\n");
+            chunks.open().extend_from_slice(b"}\n\n");
         }
     }
 }
@@ -207,7 +234,12 @@ mod tests {
                 (JSON_LINES[0], format!("{{{members},\"overlayposition\":\"5\"}}\n")),
             ] {
                 let mut chunks = Chunks::default();
-                Framing::new(accept, None).frame("data: ", json.clone(), &Position::uncounted(5, None), &mut chunks);
+                Framing::new(accept, None).frame(
+                    "data: ",
+                    json.clone().into(),
+                    &Position::uncounted(5, None),
+                    &mut chunks,
+                );
                 let parts = chunks.finish();
                 assert_eq!(text(&parts), want);
                 assert_eq!(parts.iter().any(|part| part.as_ptr() == json.as_ptr()), bytes > 1);

@@ -68,6 +68,9 @@ mod readiness;
 mod routes;
 mod connection_log;
 
+#[cfg(test)]
+mod steps;
+
 use caches::Caches;
 pub use credentials::CredentialFiles;
 pub use event::OctetStream;

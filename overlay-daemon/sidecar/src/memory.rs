@@ -7,7 +7,7 @@
 //! | bodies that have been read | `bodies`, `values::bulk` |
 //! | parts of responses that wait to be written | `outbox` |
 //! | subscriptions and their flows, watches, long polls | `subscriptions`, `feed::reader` |
-//! | feeds, their messages and their flows | `feed::upstream`, `feed::replay_memory` |
+//! | feeds, their messages and their flows | `feed::upstream`, `feed::session_memory` |
 //! | copies of values, contents of large values, lists | the client, `values::content_cache`, `values::pages` |
 //! | transfers of objects, sessions of `GET /session` | `object_turns`, `session` |
 //! | idempotency keys | `idempotency` |
@@ -18,8 +18,8 @@ use std::sync::Arc;
 use axum::body::{Bytes, HttpBody};
 use axum::extract::Request;
 use axum::http::StatusCode;
-use overlay_service::budget::{Budget, Priority};
-use overlay_service::http::RECEIVE_BUFFER_BYTES;
+use overlay_service::budget::{Budget, Priority, STEP_BYTES};
+use overlay_service::http::{RECEIVE_BUFFER_BYTES, SERVED_BYTES, SPARES};
 use overlay_sync::{ByteCounter, CountedBytes};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -31,14 +31,18 @@ pub(super) const SESSION_BYTES: usize = 64 << 10;
 const REQUEST_BYTES: usize = 4 << 10;
 /// What an upload takes besides its body, at most: the request, its connection with its buffers, and a session.
 const UPLOAD_OVERHEAD_BYTES: usize = 1 << 20;
-/// So many small requests at a time are admitted however short memory is.
-const RESERVED_REQUESTS: usize = 32;
+/// So many small requests at a time are admitted however short memory is. They leave some spare connections for probes
+/// and refusals, which never wait.
+const RESERVED_REQUESTS: usize = SPARES - 8;
 /// A request without a length takes the place of this many, since it counts as an upload.
 const PERMITS_WITHOUT_LENGTH: u32 = 8;
 /// A request with a larger body is an upload.
 pub(super) const SMALL_BODY_BYTES: usize = 16 << 10;
 /// Stalled connections are closed as soon as the budget is overdrawn. Only if the overdraft exceeds this do others give way.
 pub(super) const TOLERATED_OVERDRAFT: u64 = 1 << 20;
+
+/// What the receive buffer and the server hold of a body that waits.
+const WAITING_BODY_BYTES: usize = RECEIVE_BUFFER_BYTES + SMALL_BODY_BYTES;
 
 /// The setting that gives a sidecar more memory.
 const SETTING: &str = "its memory limit (spec.sidecar.resources.limits.memory, or OVERLAY_MEMORY_LIMIT)";
@@ -81,12 +85,19 @@ pub(super) fn check_capacity(budget: &Budget, bytes: usize) -> Result<(), Proble
     Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail))
 }
 
+/// Refuses a step that takes `bytes`, unless they fit into the margin and the budget. It must follow without a wait.
+pub(super) fn check_step(budget: &Budget, bytes: usize) -> Result<(), Problem> {
+    let Some(bytes @ 1..) = bytes.checked_sub(STEP_BYTES) else { return Ok(()) };
+    check_capacity(budget, bytes)?;
+    evict_and_admit(budget, Priority::Upload, bytes).map(drop)
+}
+
 /// Admits requests. A few small ones always pass, or work that has outgrown its admission would stop all publishing.
 #[derive(Debug)]
 pub(super) struct Requests {
     budget: Arc<Budget>,
     reserved: Semaphore,
-    /// What the admitted uploads take without their bodies.
+    /// What the admitted uploads take with their connections, and without their bodies.
     uploads: ByteCounter,
 }
 
@@ -110,10 +121,8 @@ impl Requests {
     pub(super) fn admit(&self, request: &Request) -> Result<AdmittedRequest<'_>, Problem> {
         let budget = &self.budget;
         let body_bytes = request.body().size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
-        // The kernel may exceed the buffer by a packet, and can't reuse the memory that the process has freed.
-        let upload_bytes = REQUEST_BYTES + body_bytes.unwrap_or(usize::MAX).min(RECEIVE_BUFFER_BYTES) / 2 * 3;
         let is_small = body_bytes.is_some_and(|bytes| bytes <= SMALL_BODY_BYTES);
-        let bytes = if is_small { REQUEST_BYTES + body_bytes.unwrap_or(0) } else { upload_bytes };
+        let bytes = REQUEST_BYTES + body_bytes.filter(|_| is_small).unwrap_or(WAITING_BODY_BYTES);
         let fits = if is_small {
             budget.fits(Priority::Brief, bytes)
         } else {
@@ -135,7 +144,7 @@ impl Requests {
             };
             reserved = Some(permit);
         }
-        let upload = (!is_small).then(|| self.uploads.count(bytes));
+        let upload = (!is_small).then(|| self.uploads.count(SERVED_BYTES + bytes));
         Ok(AdmittedRequest {
             _memory: budget.count(bytes),
             _unadmitted: budget.mark_unadmitted(bytes),
@@ -182,7 +191,8 @@ mod tests {
     fn waiting_uploads_leave_a_third_of_the_budget_to_their_bodies_and_to_responses() {
         let budget = Arc::new(Budget::fixed(ByteCounter::default(), 32 << 20, ()));
         let requests = Requests::new(Arc::clone(&budget));
-        let upload = || requests.admit(&Request::new(vec![0_u8; 200_000].into())).ok();
+        let upload =
+            || Some((requests.admit(&Request::new(vec![0_u8; 200_000].into())).ok()?, budget.count(SERVED_BYTES)));
         let _waiting: Vec<_> = std::iter::from_fn(upload).collect();
         assert_eq!(budget.counter().total() >> 20, 20);
     }

@@ -38,6 +38,11 @@ fn window_bytes(size: Option<u64>) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
+/// What the transfer of an object with this size takes, with its session.
+pub(super) fn transfer_bytes(size: Option<u64>) -> usize {
+    SESSION_BYTES + window_bytes(size)
+}
+
 /// A response between two reads.
 #[derive(Debug)]
 struct Download {
@@ -94,7 +99,7 @@ impl Turns {
     /// Lets a request transfer an object of `size` bytes, if that fits into the budget.
     pub(super) fn admit_transfer(&self, turn: &mut Turn, size: Option<u64>) -> Result<(), Problem> {
         memory::check(&self.budget, Priority::Upload, window_bytes(size))?;
-        turn.memory.set(SESSION_BYTES + window_bytes(size));
+        turn.memory.set(transfer_bytes(size));
         Ok(())
     }
 
@@ -105,7 +110,7 @@ impl Turns {
             permit = self.take() => permit,
             permit = Arc::clone(&self.reserved).acquire_owned() => permit.ok(),
         };
-        Some(Turn { _permit: permit?, memory: self.budget.count(SESSION_BYTES + window_bytes(Some(size))) })
+        Some(Turn { _permit: permit?, memory: self.budget.count(transfer_bytes(Some(size))) })
     }
 
     /// The body of a response.

@@ -120,7 +120,7 @@ pub(super) async fn put(
     Ok((StatusCode::CREATED, headers, warning, Json(ObjectJson::from(info))).into_response())
 }
 
-fn put_options(query: &str, headers: &HeaderMap) -> Result<PutOptions, Problem> {
+pub(super) fn put_options(query: &str, headers: &HeaderMap) -> Result<PutOptions, Problem> {
     let mut options = PutOptions::default().with_content_type(content_type(headers)?.unwrap_or_default());
     if let Some(ttl) = ttl(query)? {
         options = options.with_ttl(ttl);

@@ -34,6 +34,7 @@ impl Outbox {
         if self.budget.is_congested() {
             let _all_are_written = self.parts.acquire_many(MAX_PARTS).await;
         }
+        self.budget.await_evictions().await;
     }
 
     /// About so many bytes should the next part have.

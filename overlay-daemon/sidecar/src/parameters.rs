@@ -14,6 +14,8 @@ use super::problem::Problem;
 use crate::format::time::parse_duration;
 
 const MAX_TOPICS: usize = 65_536;
+/// What a topic takes besides its text, while a list of them becomes a set.
+const TOPIC_BYTES: usize = 160;
 /// Libraries add these by themselves: `padding` for old browsers, the others against caches. Any other unknown
 /// parameter is refused, since a misspelt `since` or `after` would lose messages silently.
 pub(super) const IGNORED: [&str; 3] = ["padding", "_", "r"];
@@ -35,11 +37,18 @@ pub(super) struct Parameters {
 }
 
 impl Parameters {
+    /// The most that [`Self::parse`] takes. Decoding a parameter that is not UTF-8 takes eight times its length.
+    pub(super) fn bytes_to_parse(form: &[u8]) -> usize {
+        let lengths = || form.split(|byte| *byte == b'&').map(<[u8]>::len);
+        lengths().count().min(MAX_TOPICS) * TOPIC_BYTES + 4 * form.len() + 8 * lengths().max().unwrap_or(0)
+    }
+
     /// Reads `topic=…&topic=…&since=…`. Libraries add `Last-Event-ID` or `lastEventId` to their first request when
     /// they connect again, so these override the start.
     pub(super) fn parse(form: &[u8], headers: &HeaderMap) -> Result<Self, Problem> {
         let mut last_event = None;
         let mut topics = Vec::new();
+        let mut topic_count = 0;
         let mut start = Start::Now;
         let mut after = None;
         let mut positions = None;
@@ -50,6 +59,8 @@ impl Parameters {
                     let topic = value.parse::<TopicFilter>();
                     let wrong = |error| Problem::bad_request(format!("the topic {:?}: {error}", excerpt(&value)));
                     topics.push(topic.map_err(wrong)?);
+                    topics.truncate(MAX_TOPICS);
+                    topic_count += 1;
                 }
                 "since" => {
                     let since = parse_duration(&value)
@@ -77,9 +88,9 @@ impl Parameters {
                 }
             }
         }
-        if topics.is_empty() || topics.len() > MAX_TOPICS {
+        if !(1..=MAX_TOPICS).contains(&topic_count) {
             let detail =
-                format!("name 1 to {MAX_TOPICS} topics, not {}, such as ?topic=news&topic=orders.*", topics.len());
+                format!("name 1 to {MAX_TOPICS} topics, not {topic_count}, such as ?topic=news&topic=orders.*");
             return Err(Problem::bad_request(detail));
         }
         if let Some(id) = headers.get("last-event-id") {

@@ -18,6 +18,7 @@ use super::chunks::Chunks;
 use super::feed::{Next, Reader};
 use super::framing::Framing;
 use super::heartbeat::{Heartbeat, Waited};
+use super::memory;
 use super::metrics::OpenSubscription;
 use super::outbox::Outbox;
 use super::parameters::Parameters;
@@ -26,6 +27,8 @@ use super::readiness::Member;
 use super::subscriptions::Permit;
 use super::warning;
 
+/// JSON takes at most so many bytes for one byte of text.
+const MAX_ESCAPE_BYTES: usize = 6;
 const HOW_TO_PUBLISH: &str = "POST /messages subscribes, and its body is a form. To publish, use POST /topics/TOPIC";
 const FORM_TOO_LARGE: &str = "the parameters of a subscription have at most 1 MiB: name prefixes such as orders.*, or open several subscriptions";
 
@@ -42,6 +45,7 @@ pub(super) async fn subscribe(
         let body = bodies::read(&sidecar.budget, request, FORM_TOO_LARGE).await?;
         form = [&form[..], b"&", body.trim_ascii_end()].concat();
     }
+    memory::check_step(&sidecar.budget, form.len() + Parameters::bytes_to_parse(&form))?;
     let Parameters { topics, start, positions, heartbeat, warnings } = match Parameters::parse(&form, &headers) {
         Err(problem) if is_post => return Err(problem.with_advice(HOW_TO_PUBLISH)),
         parsed => parsed?,
@@ -111,14 +115,23 @@ impl Events {
             }
         }
         self.outbox.ready().await;
+        if self.framing.is_within_message() {
+            let mut chunks = Chunks::default();
+            self.framing.resume(self.outbox.part_bytes() / MAX_ESCAPE_BYTES, &self.reader.position(), &mut chunks);
+            return Some((Ok(chunks.finish_in(&self.outbox)), self));
+        }
         let next = self.heartbeat.wait(self.reader.next()).await;
         let mut chunks = Chunks::within(self.outbox.part_bytes());
         self.write(next, &mut chunks);
-        while matches!(self.stage, Stage::Open) && !chunks.is_full() && self.permit.may_batch() {
+        while self.may_batch() && !chunks.is_full() {
             let Some(next) = self.reader.next().now_or_never() else { break };
             self.write(Waited::Ready(next), &mut chunks);
         }
         Some((Ok(chunks.finish_in(&self.outbox)), self))
+    }
+
+    fn may_batch(&self) -> bool {
+        matches!(self.stage, Stage::Open) && !self.framing.is_within_message() && self.permit.may_batch()
     }
 
     fn write(&mut self, next: Waited<Result<Next, Problem>>, chunks: &mut Chunks) {

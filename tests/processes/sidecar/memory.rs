@@ -101,7 +101,7 @@ fn daemons_and_sidecars_take_no_huge_pages() -> Result<()> {
 #[test]
 #[ignore = "needs the right to create namespaces: tests/run processes"]
 fn a_full_budget_evicts_copies_and_refuses_subscriptions_while_the_others_go_on() -> Result<()> {
-    let target = start(VERSION_2, 16)?;
+    let target = start(VERSION_2, 18)?;
     let mut bystander = target.subscribe("topic=news", &[])?;
     fill(&target, 20, 50_000)?;
     assert_eq!(count_values(list(&target)?)?, 20);
@@ -111,7 +111,7 @@ fn a_full_budget_evicts_copies_and_refuses_subscriptions_while_the_others_go_on(
     ensure!(subscriptions.len() > 300, "only {} subscriptions fit", subscriptions.len());
     assert_eq!(metric(&target, "copy_bytes")?, 0.0);
     assert_eq!(metric(&target, "memory_refusals_total")?, 1.0);
-    assert_eq!(metric(&target, "memory_budget_bytes")?, f64::from(11 << 20));
+    assert_eq!(metric(&target, "memory_budget_bytes")? as u64 >> 20, 11);
 
     assert_eq!(target.sidecar.send("GET", "/healthz", "", &[])?.status(), 200);
     assert_eq!(
@@ -122,14 +122,15 @@ fn a_full_budget_evicts_copies_and_refuses_subscriptions_while_the_others_go_on(
     assert_eq!(metric(&target, "memory_disconnects_total")?, 0.0);
 
     drop(subscriptions);
-    wait::until_true("the memory to be free", || Ok(metric(&target, "memory_bytes")? < 2e6))?;
+    // The bystander's feed keeps 2 MB.
+    wait::until_true("the memory to be free", || Ok(metric(&target, "memory_bytes")? < 4e6))?;
     target.subscribe("topic=other", &[]).map(drop)
 }
 
 #[test]
 #[ignore = "needs the right to create namespaces: tests/run processes"]
 fn uploads_beyond_the_budget_get_503_and_the_others_end() -> Result<()> {
-    let target = start(VERSION_1, 16)?;
+    let target = start(VERSION_1, 18)?;
     let headers = "expect: 100-continue\r\ncontent-length: 1000000\r\n";
     let mut uploads = exhaust(&target, "POST /topics/news", headers, 100, 11)?;
     ensure!(uploads.len() >= 9, "only {} uploads fit", uploads.len());
@@ -159,7 +160,7 @@ fn unread_lists_share_their_values_and_keep_those_of_their_moment() -> Result<()
 #[test]
 #[ignore = "needs the right to create namespaces: tests/run processes"]
 fn subscribers_that_hold_more_than_the_budget_are_disconnected_and_one_that_reads_is_not() -> Result<()> {
-    let target = start(VERSION_2, 16)?;
+    let target = start(VERSION_2, 18)?;
     let mut bystander = target.subscribe("topic=news", &[])?;
     let publisher = Sidecar::start(&target.mesh, &target.daemon, "publisher")?;
     let token = target.token()?;
@@ -185,13 +186,13 @@ fn subscribers_that_hold_more_than_the_budget_are_disconnected_and_one_that_read
 #[ignore = "needs the right to create namespaces: tests/run processes"]
 fn the_budget_follows_the_limit_in_both_directions() -> Result<()> {
     let target = start(VERSION_2, 128)?;
-    for (limit, budget_mib) in [("16777216", 11), ("67108864", 56), ("max", 0)] {
+    for (limit, budget_mib) in [("14680064", 8), ("83886080", 71), ("max", 0)] {
         write_cgroup(&target, VERSION_2, limit)?;
         wait::until_true("the new budget", || {
             Ok(metric(&target, "memory_budget_bytes")? == f64::from(budget_mib << 20))
         })?;
     }
-    wait::until_text("the memory budget is 56 MiB, for a limit of 64 MiB", || Ok(target.sidecar.process.log()))
+    wait::until_text("the memory budget is 71 MiB, for a limit of 80 MiB", || Ok(target.sidecar.process.log()))
 }
 
 #[test]

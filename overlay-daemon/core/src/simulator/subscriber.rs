@@ -210,6 +210,10 @@ impl Subscriber {
         let time = self.clock.at(now);
         let application = &mut self.applications[index];
         let Source::Requested { subscription } = &mut application.source else { return };
+        if now < application.subscribed_at + ADMISSION_MS {
+            // The newest feed covers its topics, unless that has lost all its readers.
+            let _ = subscription.leave_retired_feed(&mut self.upstream.at(self.clock, now), time);
+        }
         let number = subscription.feed().number;
         // A feed that has given up its session had been accepted.
         let feed = self.upstream.feeds.get(&number);

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::DerefMut;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use overlay_protocol::feeds::{self, End, FeedRequest, ReplayTurn, SharedBuffer, Topics};
@@ -27,6 +28,7 @@ pub(super) struct SharedFeed {
     topics: Topics,
     replay_from: Option<Position>,
     buffer: Mutex<SharedBuffer<MessageIndex, Refused>>,
+    is_retired: AtomicBool,
 }
 
 impl feeds::Feed for SharedFeed {
@@ -47,6 +49,10 @@ impl feeds::Feed for SharedFeed {
 
     /// [`Upstream::poll_input`] looks for demand after each input.
     fn handle_demand(&self) {}
+
+    fn handle_retirement(&self) {
+        self.is_retired.store(true, Ordering::Relaxed);
+    }
 }
 
 /// What the sidecar's task for a feed knows.
@@ -155,7 +161,9 @@ impl Upstream {
     }
 
     fn close_unused(&mut self, network: &mut Network) {
-        while let Some((&number, _)) = self.receivers.iter().find(|(_, receiver)| receiver.shared.strong_count() == 0) {
+        let is_unused =
+            |shared: &Weak<SharedFeed>| shared.upgrade().is_none_or(|it| it.is_retired.load(Ordering::Relaxed));
+        while let Some((&number, _)) = self.receivers.iter().find(|(_, receiver)| is_unused(&receiver.shared)) {
             self.close_feed(number, network);
         }
     }
@@ -279,7 +287,8 @@ impl feeds::Feeds for SharedFeeds<'_> {
         let point = buffer.events.seek_head();
         let number = upstream.open_feed(&topics, start.clone(), self.time, self.now);
         let replay_from = (!is_live).then_some(position);
-        let shared = Arc::new(SharedFeed { number, topics, replay_from, buffer: Mutex::new(buffer) });
+        let shared =
+            Arc::new(SharedFeed { number, topics, replay_from, buffer: Mutex::new(buffer), is_retired: false.into() });
         let turn = has_session.then(ReplayTurn::default);
         upstream.receivers.insert(
             number,

@@ -11,7 +11,7 @@
 //!
 //! The topics of a feed never change. A subscription with other topics opens a live feed for all of them. Every
 //! subscription moves to the newest live feed of its token once it may [join](crate::subscriber::Buffer::seek) that, and a
-//! feed ends with its last reader.
+//! feed ends with its last reader. A token has at most [`MAX_LIVE`] live feeds: a further one *retires* the oldest.
 
 mod topics;
 mod interest;
@@ -22,6 +22,7 @@ mod registry;
 mod subscription;
 
 pub use interest::Interest;
+pub use registry::MAX_LIVE;
 pub use shared_buffer::{End, MIN_BYTES, SharedBuffer};
 pub use shell::{Feed, FeedRequest, Feeds, Place};
 pub use subscription::{Next, Subscription};

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use super::interest::Interest;
-use super::shared_buffer::SharedBuffer;
+use super::shared_buffer::{End, SharedBuffer};
 use super::shell::{Feed, FeedRequest, Feeds, Place};
 use super::topics::Topics;
 use crate::counts::Cause;
 use crate::subscriber::{Buffer, Doubt, JoinPoint, Position, Start};
 use crate::time::Time;
 
-/// Once a token has so many live feeds, the next one asks for prefixes: more topics are likely to follow.
-const MANY_LIVE: usize = 4;
+/// The live feeds of a token: the newest, and those that it is replacing. Each gets its own copy of a message.
+pub const MAX_LIVE: usize = 3;
 /// How much earlier than a subscription's position a replay may begin that it shares.
 const MAX_EARLIER_MS: u64 = 15_000;
 
@@ -44,8 +44,13 @@ impl<F: Feed, S: Feeds<Feed = F>> Registry<'_, S> {
             return Ok(Arc::clone(newest));
         }
         let mut topics = self.interest.union(live.iter().map(|feed| feed.topics()));
-        if live.len() >= MANY_LIVE {
+        if live.len() >= MAX_LIVE {
+            // More topics are likely to follow.
             topics = self.interest.widen(topics);
+            // A new topic never waits for the readers of the oldest feed. Those that can't join another one get a replay.
+            let oldest = live.remove(0);
+            oldest.buffer().close(End::Evicted);
+            oldest.handle_retirement();
         }
         let (newest, _) = self.open(topics, Start::Now, self.doubt(Cause::Disconnected))?;
         for feed in &live {

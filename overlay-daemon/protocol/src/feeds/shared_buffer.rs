@@ -175,6 +175,10 @@ impl<T: Clone, E: Clone> SharedBuffer<T, E> {
         self.end.is_some()
     }
 
+    pub(super) fn is_evicted(&self) -> bool {
+        matches!(self.end, Some(End::Evicted))
+    }
+
     /// Notes whether there is a newer live feed. Waiting readers are woken when one appears.
     pub(super) fn set_superseded(&mut self, is_superseded: bool) {
         if is_superseded && !self.is_superseded {

@@ -26,6 +26,9 @@ pub trait Feed {
     /// A reader has begun to wait. A replay is received only while [one does](SharedBuffer::has_demand).
     fn handle_demand(&self);
 
+    /// Newer live feeds have taken its place, and its buffer is closed. Its session must end now, although it has readers.
+    fn handle_retirement(&self);
+
     /// Whether it began with new messages.
     fn is_live(&self) -> bool {
         self.replay_from().is_none()

@@ -25,7 +25,8 @@ pub enum Next<T> {
 
 /// Reads the messages and gaps of its topics from shared feeds.
 ///
-/// 1. Call [`Self::open`], and give a daemon some time to accept [its feed](Self::feed).
+/// 1. Call [`Self::open`], and give a daemon some time to accept [its feed](Self::feed). If that is retired meanwhile,
+///    call [`Self::leave_retired_feed`], and wait on.
 /// 2. If none has, call [`Self::handle_delay`]. In any case, call [`Self::settle`].
 /// 3. Call [`Self::poll_next`] whenever the application wants more. While that is pending, call it again when the waker
 ///    or [`Self::poll_timeout`] says so.
@@ -79,6 +80,23 @@ impl<F: Feed> Subscription<F> {
         }
         let move_at = Some(time.now.after(MOVE_INTERVAL_MS));
         Ok(Self { id, interest, feed, reader, live: None, move_at, opened_at: time, age_ms })
+    }
+
+    /// Begins again at the newest live feed if its own is retired, and returns whether it has. Its application has no
+    /// answer yet, and so misses nothing.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn leave_retired_feed(&mut self, feeds: &mut impl Feeds<Feed = F>, time: Time) -> Result<bool, F::Error> {
+        if !self.feed.is_live() || !self.feed.buffer().is_evicted() {
+            return Ok(false);
+        }
+        let max_flows = feeds.sizes().reader_flows + self.interest.topics.len();
+        let feed = Registry { feeds, interest: &self.interest, time }.live(None)?;
+        let point = feed.buffer().seek_start(&self.interest.topics, time);
+        self.reader = Reader::new(point, max_flows, time.unix_ms);
+        self.join(feed);
+        Ok(true)
     }
 
     /// No daemon has accepted its feed in time. A live feed would begin whenever the mesh is back, and others may publish

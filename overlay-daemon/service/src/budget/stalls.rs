@@ -34,6 +34,11 @@ impl Stalls {
         self.0.len.load(Ordering::Relaxed)
     }
 
+    /// Whether a connection is evicted, and has not closed yet.
+    pub(super) fn is_closing(&self) -> bool {
+        self.len() > 0 && self.0.queue().wakers.len() < self.len()
+    }
+
     pub(super) fn begin(&self) -> Stall {
         let mut queue = self.0.queue();
         queue.last_ticket += 1;

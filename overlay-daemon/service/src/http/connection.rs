@@ -7,29 +7,28 @@ use std::convert::Infallible;
 use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{DefaultBodyLimit, Request};
+use axum::http::StatusCode;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
+use super::head::{self, Progress, Socket};
 use super::idle::IdleConnections;
-use super::invalid_head::Socket;
 use super::metered::MeteredStream;
 use super::{Limits, Routed, Routes, Tunnel, unread_body};
 
 /// A kept connection without a whole head for this long has paused. A burst of connections has buffers for so long.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The same once a head is known to be slow, since each pause makes hyper parse it again.
-const PAUSE_IN_HEAD: Duration = Duration::from_secs(1);
 
 /// How long a client may go on sending after its last answer while the server stops.
 const LAST_LINGER: Duration = Duration::from_millis(200);
@@ -40,11 +39,22 @@ const HYPER_MAX_HEADERS: usize = 100;
 /// The smallest read buffer that hyper accepts.
 const MIN_HEAD_BYTES: usize = 8 * 1_024;
 
+const NO_MEMORY_FOR_HEAD: &str =
+    "the memory budget has no room for a long or unfinished head: try again, or raise the memory limit";
+
 /// What the connections of a server have in common.
 pub(super) struct Server {
     pub(super) routes: Routes,
     pub(super) limits: Limits,
     pub(super) idle: IdleConnections,
+}
+
+/// Why hyper has stopped serving a connection.
+enum Stop {
+    Paused(Pause),
+    /// A head gets this last answer.
+    Refused(StatusCode, String),
+    Ended,
 }
 
 /// The state of a connection whose client has paused.
@@ -74,52 +84,74 @@ impl Server {
             && end == End::Active
             && !stream.is_evicted()
         {
+            stream.handle_pause();
             let mut lingering = pin!(timeout(linger, unread_body::linger(&mut stream)));
-            if cancel.run_until_cancelled(&mut lingering).await.is_none() {
-                let _ = timeout(LAST_LINGER, lingering).await;
+            tokio::select! {
+                biased;
+                () = cancel.cancelled() => drop(timeout(LAST_LINGER, lingering).await),
+                _ = &mut lingering => {}
+                () = self.idle.await_first_eviction(Instant::now()) => {}
             }
         }
     }
 
     async fn answer_requests(&self, stream: &mut MeteredStream, cancel: &CancellationToken) -> End {
         let mut head = Bytes::new();
-        let mut head_deadline = None;
-        // Without the box, an idle connection would keep the memory of this large future.
-        while let Some(pause) = Box::pin(self.answer_until_pause(stream, head, cancel)).await {
+        let mut head_since = None;
+        let (status, detail) = loop {
+            if self.limits.keep_alive && !self.await_bytes(stream, head_since, cancel).await {
+                return if head.is_empty() { End::Idle } else { End::Active };
+            }
+            stream.account.borrow_buffers().await;
+            // Without the box, an idle connection would keep the memory of this large future.
+            let pause = match Box::pin(self.answer_until_pause(stream, head, cancel)).await {
+                Stop::Paused(pause) => pause,
+                Stop::Refused(status, detail) => break (status, detail),
+                Stop::Ended => return End::Active,
+            };
+            stream.handle_pause();
             head = pause.head;
-            if pause.has_had_request {
-                head_deadline = None;
+            if pause.has_had_request || head.is_empty() {
+                head_since = None;
             }
-            // Some clients send an empty line after a body (RFC 9112, 2.2).
-            if head.trim_ascii().is_empty() {
-                head = Bytes::new();
-                stream.handle_pause();
-                if !self.idle.await_request(stream.get_ref(), cancel).await {
-                    return End::Idle;
-                }
-            } else if Instant::now() >= *head_deadline.get_or_insert(Instant::now() + self.limits.head_timeout) {
-                break;
+            if !head.is_empty() {
+                head_since.get_or_insert_with(Instant::now);
             }
+            if !stream.account.borrow_head(head.len()) {
+                drop(head);
+                break (StatusCode::SERVICE_UNAVAILABLE, NO_MEMORY_FOR_HEAD.to_owned());
+            }
+        };
+        if status == StatusCode::SERVICE_UNAVAILABLE {
+            self.idle.evict_first();
         }
+        stream.handle_pause();
+        let _ = Box::pin(timeout(self.limits.head_timeout, head::refuse(stream, status, &detail))).await;
         End::Active
     }
 
-    /// Answers requests, of which the first begins with `head`. None when the connection has ended. Errors are the
-    /// client's, and it is told: they are not logged.
-    async fn answer_until_pause(
+    /// Waits until the client sends more. False if the connection has to close instead.
+    async fn await_bytes(
         &self,
-        stream: &mut MeteredStream,
-        head: Bytes,
+        stream: &MeteredStream,
+        head_since: Option<Instant>,
         cancel: &CancellationToken,
-    ) -> Option<Pause> {
+    ) -> bool {
+        let waiting = pin!(self.idle.await_bytes(stream.get_ref(), head_since, cancel));
+        let Some(deadline) = head_since.map(|since| since + self.limits.head_timeout) else { return waiting.await };
+        Instant::now() < deadline && timeout_at(deadline, waiting).await.unwrap_or(false)
+    }
+
+    /// Answers requests, of which the first begins with `head`. Errors are the client's, and it is told: they are not logged.
+    async fn answer_until_pause(&self, stream: &mut MeteredStream, head: Bytes, cancel: &CancellationToken) -> Stop {
         let Self { routes, limits, .. } = self;
-        let pause = if head.is_empty() { PAUSE } else { PAUSE_IN_HEAD };
-        let mut socket = Socket::new(stream, head);
+        let pause = if stream.account.has_spare_buffers() { Duration::ZERO } else { PAUSE };
+        let progress = Progress::default();
+        let mut socket = Socket::new(stream, head, &progress);
         let router = TowerToHyperService::new(routes.router.clone());
         let tunnel = Tunnel::default();
-        let has_had_request = AtomicBool::new(false);
         let service = service_fn(|request: Request<Incoming>| {
-            has_had_request.store(true, Ordering::Relaxed);
+            progress.requests.fetch_add(1, Ordering::Relaxed);
             let (head, body) = request.into_parts();
             if body.is_end_stream()
                 && let Some(shortcut) = &routes.shortcut
@@ -136,11 +168,14 @@ impl Server {
             };
             let router = &router;
             let tunnel = &tunnel;
+            let is_answering = &progress.is_answering;
+            is_answering.store(true, Ordering::Relaxed);
             Either::Right(Box::pin(async move {
                 let mut response = match routed {
                     Routed::Shortcut(answering) => answering.await,
                     Routed::Router(request) => router.call(request).await?,
                 };
+                is_answering.store(false, Ordering::Relaxed);
                 reading.announce_close(&mut response);
                 response.extensions().get().into_iter().for_each(|far_end| tunnel.adopt(far_end));
                 Ok(response)
@@ -160,8 +195,11 @@ impl Server {
         let detail = match served {
             // hyper starts this timer only once it has written the whole last response.
             Err(error) if error.is_timeout() && limits.keep_alive => {
-                return Some(Pause { head, has_had_request: has_had_request.load(Ordering::Relaxed) });
+                // Some clients send an empty line after a body (RFC 9112, 2.2). The copy frees hyper's buffer.
+                let head = Bytes::copy_from_slice(head.trim_ascii_start());
+                return Stop::Paused(Pause { head, has_had_request: progress.requests.load(Ordering::Relaxed) > 0 });
             }
+            Err(_) if socket.held() == Some(StatusCode::SERVICE_UNAVAILABLE) => NO_MEMORY_FOR_HEAD.to_owned(),
             Err(error) if error.is_parse_too_large() => format!(
                 "a request has at most {} headers, and {} bytes of URL and headers: send what is longer in the body of \
                  a POST",
@@ -171,9 +209,11 @@ impl Server {
             Err(error) => format!("this is no valid HTTP/1.1 request: {error}"),
             Ok(()) => "the request is not valid".to_owned(),
         };
-        let _ = timeout(limits.head_timeout, socket.explain(&detail)).await;
+        if let Some(status) = socket.held() {
+            return Stop::Refused(status, detail);
+        }
         cancel.run_until_cancelled(tunnel.run(stream)).await;
-        None
+        Stop::Ended
     }
 }
 

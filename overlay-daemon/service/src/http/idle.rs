@@ -1,7 +1,8 @@
-//! Connections between two requests.
+//! Connections without a request, which make way for new ones.
 //!
 //! A close can cross the client's next POST, which no client repeats, and any timeout meets a program with just that
-//! period. So an idle connection is closed only when its slot or its descriptor is needed.
+//! period. So an idle connection is closed only when its slot, its memory or its descriptor is needed. Those that
+//! are stuck in a head, or have had their last answer, go first.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,7 +11,7 @@ use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 /// A connection that has been silent for less than this is not evicted. Its request may be on the way.
@@ -20,22 +21,57 @@ pub(super) struct IdleConnections {
     /// Idle connections queue for a permit in the order of their arrival, and the one that gets it closes.
     evictions: Semaphore,
     count: AtomicU64,
+    /// The same for the connections that go first.
+    first_evictions: Semaphore,
+    first_count: AtomicU64,
 }
 
 impl IdleConnections {
     pub(super) fn new() -> Self {
-        Self { evictions: Semaphore::new(0), count: AtomicU64::new(0) }
+        Self {
+            evictions: Semaphore::new(0),
+            count: AtomicU64::new(0),
+            first_evictions: Semaphore::new(0),
+            first_count: AtomicU64::new(0),
+        }
     }
 
-    /// Waits until the client sends again or closes. False if the server has to close the connection instead.
-    pub(super) async fn await_request(&self, stream: &TcpStream, cancel: &CancellationToken) -> bool {
+    /// Waits until the client sends again or closes. False if the server has to close the connection instead. `head_since`
+    /// says when an unfinished head has begun.
+    pub(super) async fn await_bytes(
+        &self,
+        stream: &TcpStream,
+        head_since: Option<Instant>,
+        cancel: &CancellationToken,
+    ) -> bool {
         let mut first_byte = [0];
+        let eviction = async {
+            match head_since {
+                Some(since) => self.await_first_eviction(since).await,
+                None => self.await_eviction().await,
+            }
+        };
         tokio::select! {
             biased;
             _ = stream.peek(&mut first_byte) => true,
             () = cancel.cancelled() => false,
-            () = self.await_eviction() => false,
+            () = eviction => false,
         }
+    }
+
+    /// Waits until a connection has to close that goes first, and has done so `since` this time.
+    pub(super) async fn await_first_eviction(&self, since: Instant) {
+        sleep_until(since + MIN_IDLE).await;
+        let _counted = Counted(&self.first_count);
+        self.first_count.fetch_add(1, Ordering::Relaxed);
+        if let Ok(permit) = self.first_evictions.acquire().await {
+            permit.forget();
+        }
+    }
+
+    /// Closes one of the connections that go first, if there is one.
+    pub(super) fn evict_first(&self) {
+        drop(Eviction::offer(&self.first_evictions));
     }
 
     async fn await_eviction(&self) {
@@ -51,9 +87,10 @@ impl IdleConnections {
         }
     }
 
-    /// Waits until one of the `connections` has ended. Meanwhile, one that is or becomes idle is closed.
+    /// Waits until one of the `connections` has ended. Meanwhile, one without a request is closed.
     pub(super) async fn make_room(&self, connections: &mut JoinSet<()>) {
-        let _eviction = Eviction::offer(&self.evictions);
+        let has_first = self.first_count.load(Ordering::Relaxed) > 0;
+        let _eviction = Eviction::offer(if has_first { &self.first_evictions } else { &self.evictions });
         connections.join_next().await;
     }
 }
@@ -74,7 +111,7 @@ impl Drop for Eviction<'_> {
     }
 }
 
-/// Ends a connection's part in [`IdleConnections::count`].
+/// Ends a connection's part in a count.
 struct Counted<'a>(&'a AtomicU64);
 
 impl Drop for Counted<'_> {

@@ -1,5 +1,8 @@
 //! Answers that come before the body of their request was read (RFC 9112, 9.6).
 
+use std::future::poll_fn;
+use std::io;
+use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,10 +15,12 @@ use axum::http::HeaderValue;
 use axum::http::header::CONNECTION;
 use axum::response::Response;
 use hyper::body::{Frame, Incoming, SizeHint};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf};
+use tokio::task::yield_now;
 use tokio::time::timeout;
 
 use super::metered::MeteredStream;
+use super::pool::LARGE_BUFFER_BYTES;
 
 /// A client that sends nothing for this long has sent everything.
 const SILENCE: Duration = Duration::from_secs(5);
@@ -40,17 +45,18 @@ impl Reading {
 /// Discards what the client still sends. Closing a socket with unread bytes resets the connection, and the client would
 /// see that instead of its answer.
 pub(super) async fn linger(stream: &mut MeteredStream) {
-    stream.handle_lingering();
     let _ = stream.shutdown().await;
-    let mut discarded = vec![0; 16 * 1_024];
-    while let Ok(Ok(length @ 1..)) = timeout(SILENCE, stream.read(&mut discarded)).await {
-        // After a full read, more waits in the kernel.
-        if length == discarded.len() {
-            stream.handle_refused_upload();
-        } else {
-            stream.handle_drained_upload();
-        }
+    while let Ok(Ok(1..)) = timeout(SILENCE, poll_fn(|cx| poll_discard(stream, cx))).await {
+        // Hundreds of refused uploads must not delay the answers to others.
+        yield_now().await;
     }
+}
+
+/// The buffer is on the stack, and so no part of the connection's task.
+fn poll_discard(stream: &mut MeteredStream, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    let mut buffer = [MaybeUninit::uninit(); LARGE_BUFFER_BYTES / 2];
+    let mut discarded = ReadBuf::uninit(&mut buffer);
+    Pin::new(stream).poll_read(cx, &mut discarded).map_ok(|()| discarded.filled().len())
 }
 
 /// A body that notes when it was read to its end.

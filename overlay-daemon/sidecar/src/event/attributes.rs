@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 
 use fluent_uri::{Uri, UriRef};
 use overlay_client::Headers;
-use serde_json::Value;
+use overlay_service::excerpt::excerpt;
+use serde_json::value::RawValue;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
+
+use crate::format::json_line::ObjectWriter;
 
 /// The header of a message that names its event, if the publisher may send it twice: 64 hexadecimal digits. Publishers
 /// choose it, so another one who may publish on the topic can choose the same.
@@ -35,7 +38,47 @@ pub(super) const CARRIED: [(&str, &str, &str); 11] = [
 const RESERVED: [&str; 3] = ["data", "schemaurl", "validate"];
 
 /// Attributes by their names.
-pub(super) type Attributes = BTreeMap<String, Value>;
+pub(super) type Attributes = BTreeMap<String, Attribute>;
+
+/// The value of an attribute.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Attribute {
+    Text(String),
+    Boolean(bool),
+    Integer(i32),
+    /// Any other JSON, of which nothing is built.
+    Invalid,
+}
+
+impl Attribute {
+    pub(super) fn parse(json: &RawValue) -> serde_json::Result<Self> {
+        Ok(match json.get() {
+            string if string.starts_with('"') => Self::Text(serde_json::from_str(string)?),
+            "true" => Self::Boolean(true),
+            "false" => Self::Boolean(false),
+            other => serde_json::from_str(other).map_or(Self::Invalid, Self::Integer),
+        })
+    }
+
+    pub(super) fn as_str(&self) -> Option<&str> {
+        if let Self::Text(text) = self { Some(text) } else { None }
+    }
+
+    pub(super) fn write_to(&self, name: &str, event: &mut ObjectWriter<'_>) {
+        match self {
+            Self::Text(text) => event.text(name, text),
+            Self::Boolean(boolean) => event.json(name, &boolean.to_string()),
+            Self::Integer(integer) => event.json(name, &integer.to_string()),
+            Self::Invalid => {}
+        }
+    }
+}
+
+impl From<&str> for Attribute {
+    fn from(text: &str) -> Self {
+        Self::Text(text.to_owned())
+    }
+}
 
 /// An event that the sidecar makes itself. No publisher may use its type.
 #[derive(Clone, Copy, Debug)]
@@ -64,6 +107,10 @@ impl Notice {
 pub(super) enum InvalidEvent {
     #[error("the CloudEvent is no JSON object: {0}")]
     Json(#[from] serde_json::Error),
+    #[error("the CloudEvent is no JSON object")]
+    NoObject,
+    #[error("a CloudEvent has at most 1,024 attributes, and 64 KiB of them: put the rest into its data")]
+    TooManyAttributes,
     #[error("the CloudEvent lacks the attribute {0}")]
     Missing(&'static str),
     #[error("{0:?} of the CloudEvent {1}")]
@@ -92,13 +139,14 @@ pub(super) fn check(attributes: &Attributes) -> Result<(), InvalidEvent> {
     {
         return Err(InvalidEvent::Missing(name));
     }
-    let error =
-        attributes.iter().find_map(|(name, value)| Some(InvalidEvent::Member(name.clone(), broken_rule(name, value)?)));
+    let error = attributes
+        .iter()
+        .find_map(|(name, value)| Some(InvalidEvent::Member(excerpt(name).into_owned(), broken_rule(name, value)?)));
     error.map_or(Ok(()), Err)
 }
 
 /// The rule that an attribute breaks, if any.
-pub(super) fn broken_rule(name: &str, value: &Value) -> Option<&'static str> {
+pub(super) fn broken_rule(name: &str, value: &Attribute) -> Option<&'static str> {
     let text = value.as_str().unwrap_or_default();
     let is_name = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
     let (is_valid, rule) = match name {
@@ -113,13 +161,7 @@ pub(super) fn broken_rule(name: &str, value: &Value) -> Option<&'static str> {
         "source" => (!text.is_empty() && UriRef::parse(text).is_ok(), "must be a URI reference, such as /shop"),
         "dataschema" => (Uri::parse(text).is_ok(), "must be an absolute URI"),
         "time" => (is_time(text), "must be a time such as 2026-01-31T12:00:00Z"),
-        _ => {
-            let is_integer = value.as_i64().is_some_and(|number| i32::try_from(number).is_ok());
-            (
-                value.is_string() || value.is_boolean() || is_integer,
-                "must be a text, a boolean or an integer of 32 bits",
-            )
-        }
+        _ => (*value != Attribute::Invalid, "must be a text, a boolean or an integer of 32 bits"),
     };
     (!is_valid).then_some(rule)
 }

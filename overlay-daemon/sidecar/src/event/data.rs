@@ -2,13 +2,11 @@
 
 use std::borrow::Cow;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use serde_json::value::RawValue;
 
 use super::attributes::Attributes;
 use crate::format::content_type::{Form, essence};
-use crate::format::json_line::ObjectWriter;
+use crate::format::json_line::{ObjectWriter, Syntax};
 use crate::format::readable::{Readable, without_bom};
 
 pub(super) const CONTENT_TYPE: &str = "datacontenttype";
@@ -24,34 +22,57 @@ pub enum OctetStream {
 }
 
 /// The members of an event that have its data. They borrow from the payload where they can.
+///
+/// CloudEvents allows only one of the two. JSON that was published with a byte order mark has both, since some programs read
+/// its exact bytes.
 #[derive(Debug)]
-pub(super) enum Data<'a> {
-    Json(Cow<'a, RawValue>),
-    /// JSON that was published with a byte order mark, and its exact bytes. CloudEvents allows only one of the two members,
-    /// but some programs read the second.
-    JsonAndBase64(Cow<'a, RawValue>, String),
-    Text(Cow<'a, str>),
-    Base64(String),
+pub(super) struct Data<'a> {
+    /// The member `data`.
+    pub(super) readable: Option<(Syntax, Cow<'a, str>)>,
+    /// The member `data_base64`, before it is encoded.
+    pub(super) binary: Option<Cow<'a, [u8]>>,
 }
 
 impl<'a> Data<'a> {
+    pub(super) fn json(json: &'a RawValue) -> Self {
+        Self { readable: Some((Syntax::Json, json.get().into())), binary: None }
+    }
+
+    pub(super) fn text(text: impl Into<Cow<'a, str>>) -> Self {
+        Self { readable: Some((Syntax::Text, text.into())), binary: None }
+    }
+
+    pub(super) fn base64(bytes: impl Into<Cow<'a, [u8]>>) -> Self {
+        Self { readable: None, binary: Some(bytes.into()) }
+    }
+
     pub(super) fn write_to(&self, event: &mut ObjectWriter<'_>) {
-        match self {
-            Self::Json(json) | Self::JsonAndBase64(json, _) => event.json("data", json.get()),
-            Self::Text(text) => event.text("data", text),
-            Self::Base64(_) => {}
+        match &self.readable {
+            Some((Syntax::Json, json)) => event.json("data", json),
+            Some((Syntax::Text, text)) => event.text("data", text),
+            None => {}
         }
-        if let Self::Base64(encoded) | Self::JsonAndBase64(_, encoded) = self {
-            event.text("data_base64", encoded);
+        if let Some(bytes) = &self.binary {
+            event.base64("data_base64", bytes);
         }
     }
 
+    /// The most that [`Self::write_to`] writes, besides the names.
+    pub(super) fn max_written_bytes(&self) -> usize {
+        let of_readable = self.readable.as_ref().map_or(0, |(syntax, text)| syntax.max_escaped_bytes(text));
+        of_readable + self.binary.as_ref().map_or(0, |bytes| bytes.len().div_ceil(3) * 4)
+    }
+
+    /// What it takes beside the payload.
+    pub(super) fn owned_bytes(&self) -> usize {
+        let of_readable = if let Some((_, Cow::Owned(text))) = &self.readable { text.capacity() } else { 0 };
+        of_readable + if let Some(Cow::Owned(bytes)) = &self.binary { bytes.capacity() } else { 0 }
+    }
+
     pub(super) fn into_owned(self) -> Data<'static> {
-        match self {
-            Self::Json(json) => Data::Json(Cow::Owned(json.into_owned())),
-            Self::JsonAndBase64(json, encoded) => Data::JsonAndBase64(Cow::Owned(json.into_owned()), encoded),
-            Self::Text(text) => Data::Text(text.into_owned().into()),
-            Self::Base64(encoded) => Data::Base64(encoded),
+        Data {
+            readable: self.readable.map(|(syntax, text)| (syntax, text.into_owned().into())),
+            binary: self.binary.map(|bytes| bytes.into_owned().into()),
         }
     }
 
@@ -61,7 +82,7 @@ impl<'a> Data<'a> {
             let Ok(text) = str::from_utf8(payload) else { return Self::base64(payload) };
             // Without a content type, `data` would be JSON.
             redeclare(attributes, "text/plain; charset=utf-8");
-            return Self::Text(text.into());
+            return Self::text(text);
         };
         let form = Form::of(declared);
         if form == Some(Form::Binary) {
@@ -69,14 +90,14 @@ impl<'a> Data<'a> {
         }
         match form.and_then(|form| Readable::of(payload, form)) {
             Some(Readable::Json(json)) if without_bom(payload).len() < payload.len() => {
-                Self::JsonAndBase64(Cow::Borrowed(json), STANDARD.encode(payload))
+                Self { binary: Some(payload.into()), ..Self::json(json) }
             }
-            Some(Readable::Json(json)) => Self::Json(Cow::Borrowed(json)),
+            Some(Readable::Json(json)) => Self::json(json),
             Some(Readable::Text(text)) => {
                 if text.as_bytes() != payload {
                     redeclare(attributes, &format!("{}; charset=utf-8", essence(declared)));
                 }
-                Self::Text(text)
+                Self::text(text)
             }
             None => Self::opaque(payload, attributes),
         }
@@ -88,28 +109,29 @@ impl<'a> Data<'a> {
             essence.split_once('/').is_some_and(|(_, subtype)| subtype == "json" || subtype.ends_with("+json"))
         });
         let data = match str::from_utf8(payload) {
-            Ok(text) if is_json => {
-                RawValue::from_string(text.replace(['\n', '\r'], " ")).ok().map(Cow::Owned).map(Self::Json)
+            Ok(_) if is_json => {
+                let line = String::from_utf8(payload.iter().map(space_for_line_end).collect()).unwrap_or_default();
+                serde_json::from_str(&line).ok().map(|json| Data::json(json).into_owned())
             }
-            Ok(text) => Some(Self::Text(text.into())),
+            Ok(text) => Some(Self::text(text)),
             Err(_) => None,
         };
         data.unwrap_or_else(|| Self::base64(payload))
     }
 
     /// A payload that can't be read as its content type says.
-    pub(super) fn opaque(payload: &[u8], attributes: &mut Attributes) -> Self {
+    pub(super) fn opaque(payload: &'a [u8], attributes: &mut Attributes) -> Self {
         redeclare(attributes, "application/octet-stream");
         Self::base64(payload)
-    }
-
-    pub(super) fn base64(payload: &[u8]) -> Self {
-        Self::Base64(STANDARD.encode(payload))
     }
 }
 
 pub(super) fn content_type(attributes: &Attributes) -> Option<&str> {
     attributes.get(CONTENT_TYPE)?.as_str()
+}
+
+fn space_for_line_end(byte: &u8) -> u8 {
+    if matches!(byte, b'\n' | b'\r') { b' ' } else { *byte }
 }
 
 /// Sets the content type, and keeps the publisher's beside it.

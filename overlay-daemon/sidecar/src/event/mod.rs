@@ -8,11 +8,13 @@ mod data;
 mod structured;
 mod headers;
 mod request;
+mod line;
 mod render;
 
 pub(super) use attributes::{Notice, POSITION};
 pub use data::OctetStream;
 pub(super) use headers::{MAX_HEADERS_BYTES, MAX_NAMED_HEADERS_BYTES};
+pub(super) use line::{Line, Unescaped};
 pub(super) use render::{Renderer, notice};
 pub(super) use request::Publication;
 

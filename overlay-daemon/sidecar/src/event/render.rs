@@ -1,15 +1,16 @@
 //! Writes messages and the sidecar's own notices as events.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use overlay_client::{Headers, ReceivedMessage, Topic};
 use overlay_protocol::application::ApplicationName;
 use overlay_protocol::message::{Envelope, MessageId};
-use serde_json::Value;
 
-use super::attributes::{self, Attributes, CARRIED, EVENT_ID, Notice, POSITION};
+use super::attributes::{self, Attribute, Attributes, CARRIED, EVENT_ID, Notice, POSITION};
 use super::data::{CONTENT_TYPE, Data, OctetStream, content_type};
+use super::line::{Line, Unescaped};
 use super::structured;
 use crate::format::content_type::{Form, essence};
 use crate::format::json_line::ObjectWriter;
@@ -23,6 +24,8 @@ const REPLACED: [&str; 3] = ["overlaytopic", "overlayapplication", POSITION];
 const REQUIRED: [&str; 4] = ["specversion", "id", "source", "type"];
 /// Nothing of a larger event is kept for the next one.
 const MAX_KEPT_BYTES: usize = 16 << 10;
+/// The names of the members with the data, and the end of the object.
+const DATA_NAMES_BYTES: usize = 32;
 
 /// What the headers of a message say, whatever its payload is.
 #[derive(Default)]
@@ -32,7 +35,7 @@ struct ParsedHeaders {
     flags: u8,
     headers: Headers,
     application: Option<ApplicationName>,
-    carried: Vec<(&'static str, Value)>,
+    carried: Vec<(&'static str, Attribute)>,
 }
 
 impl ParsedHeaders {
@@ -68,7 +71,7 @@ impl WrittenAttributes {
         event.text("type", text_or(&attributes, "type", "io.rustyonions.overlay.message"));
         for (name, value) in &attributes {
             if !REQUIRED.contains(&name.as_str()) && !REPLACED.contains(&name.as_str()) {
-                event.value(name, value);
+                value.write_to(name, &mut event);
             }
         }
         if let Some(application) = application {
@@ -100,9 +103,9 @@ impl Renderer {
         Self { octet_stream, parsed, written: None, time_ms: 0, time: rfc3339(0), line: String::new() }
     }
 
-    /// The message with this id as one line of JSON, without spare capacity. The event's id is the same wherever it is
-    /// received, and whenever it is repeated.
-    pub(crate) fn message(&mut self, message: &ReceivedMessage, id: MessageId) -> Bytes {
+    /// The message with this id as one line of JSON. The event's id is the same wherever it is received, and
+    /// whenever it is repeated.
+    pub(crate) fn message(&mut self, message: &ReceivedMessage, id: MessageId) -> Line {
         if !self.parsed.are_those_of(&message.envelope) {
             self.parsed = ParsedHeaders::of(&message.envelope);
             self.written = None;
@@ -111,15 +114,18 @@ impl Renderer {
             self.time_ms = message.origin.time_ms;
             self.time = rfc3339(self.time_ms);
         }
-        self.write_line(message, id);
-        if self.line.capacity() > MAX_KEPT_BYTES {
-            self.written = None;
-            return std::mem::take(&mut self.line).into_bytes().into_boxed_slice().into();
+        let unescaped = self.write_line(message, id);
+        if unescaped.is_none() && self.line.capacity() <= MAX_KEPT_BYTES {
+            return Bytes::copy_from_slice(self.line.as_bytes()).into();
         }
-        Bytes::copy_from_slice(self.line.as_bytes())
+        self.written = None;
+        let json = std::mem::take(&mut self.line);
+        let (unescaped, unescaped_bytes) = unescaped.unzip();
+        Line { bytes: json.capacity() + unescaped_bytes.unwrap_or(0), json: json.into(), unescaped }
     }
 
-    fn write_line(&mut self, message: &ReceivedMessage, id: MessageId) {
+    /// Returns the data that is left to write, and the memory that it takes.
+    fn write_line(&mut self, message: &ReceivedMessage, id: MessageId) -> Option<(Arc<Unescaped>, usize)> {
         let topic = &message.envelope.topic;
         let (attributes, data) = self.attributes_and_data(&message.payload, topic.as_str());
         self.written.take_if(|written| written.topic != *topic || written.attributes != attributes);
@@ -138,10 +144,7 @@ impl Renderer {
         {
             event.text("time", time);
         }
-        if let Some(data) = data {
-            data.write_to(&mut event);
-        }
-        event.finish();
+        write_data(data, &message.payload, event)
     }
 
     fn attributes_and_data<'a>(&self, payload: &'a [u8], topic: &str) -> (Attributes, Option<Data<'a>>) {
@@ -156,7 +159,7 @@ impl Renderer {
                 attributes.insert((*name).to_owned(), value.clone());
             }
         }
-        if let Some(Value::String(content_type)) = attributes.get_mut(CONTENT_TYPE)
+        if let Some(Attribute::Text(content_type)) = attributes.get_mut(CONTENT_TYPE)
             && self.octet_stream == OctetStream::Base64
         {
             // The Go SDK recognises JSON only in lower case, and without spaces before a semicolon.
@@ -167,8 +170,36 @@ impl Renderer {
     }
 }
 
+/// Ends an event with its data. If that would take more than 2.5 times a large payload, it returns the data unescaped.
+fn write_data(data: Option<Data<'_>>, payload: &Bytes, mut event: ObjectWriter<'_>) -> Option<(Arc<Unescaped>, usize)> {
+    let Some(mut data) = data else {
+        event.finish();
+        return None;
+    };
+    let mut unescaped = None;
+    if payload.len() > MAX_KEPT_BYTES {
+        let mut bytes = data.max_written_bytes();
+        if data.owned_bytes() + bytes > payload.len() / 2 * 5 {
+            unescaped = data.readable.take();
+            bytes = data.max_written_bytes();
+        }
+        event.reserve(bytes + DATA_NAMES_BYTES);
+    }
+    data.write_to(&mut event);
+    let Some((syntax, text)) = unescaped else {
+        event.finish();
+        return None;
+    };
+    event.begin("data", syntax);
+    let (bytes, text) = match text {
+        Cow::Borrowed(text) => (payload.len(), payload.slice_ref(text.as_bytes())),
+        Cow::Owned(text) => (text.capacity(), text.into()),
+    };
+    Some((Arc::new(Unescaped { syntax, text }), bytes))
+}
+
 /// A notice with the members of the object `others`, as one line of JSON.
-pub(crate) fn notice(notice: Notice, id: &str, others: &Value) -> String {
+pub(crate) fn notice(notice: Notice, id: &str, others: &serde_json::Value) -> String {
     let source = format!("/{}s", notice.name());
     let mut line = String::new();
     let mut event = ObjectWriter::new(&mut line);
@@ -213,7 +244,7 @@ fn published<'a>(headers: &Headers, payload: &'a [u8]) -> (Attributes, Option<Da
         && let Some(json) = portable_json::parse(without_bom(payload))
     {
         // The Python SDK sends JSON without a content type.
-        Some(Data::Json(Cow::Borrowed(json)))
+        Some(Data::json(json))
     } else {
         Some(Data::of(payload, &mut attributes))
     };
@@ -221,12 +252,12 @@ fn published<'a>(headers: &Headers, payload: &'a [u8]) -> (Attributes, Option<Da
 }
 
 fn text_or<'a>(attributes: &'a Attributes, name: &str, default: &'a str) -> &'a str {
-    attributes.get(name).and_then(Value::as_str).unwrap_or(default)
+    attributes.get(name).and_then(Attribute::as_str).unwrap_or(default)
 }
 
 /// The value of a header as that of an attribute, which has no control characters.
-fn attribute(header: &str) -> Value {
-    header.replace(char::is_control, " ").into()
+fn attribute(header: &str) -> Attribute {
+    Attribute::Text(header.replace(char::is_control, " "))
 }
 
 fn is_id(text: &str) -> bool {

@@ -7,9 +7,12 @@ use bytes::Bytes;
 use overlay_client::testing::{ORIGIN, envelope};
 use overlay_client::{ReceivedMessage, TenantId};
 use overlay_protocol::application::{HEADER, NAMED};
+use overlay_protocol::subscriber::Position;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::chunks::Chunks;
+use crate::framing::Framing;
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 const STRUCTURED: (&str, &str) = ("content-type", "application/cloudevents+json; charset=utf-8");
@@ -17,8 +20,20 @@ const BINARY: [(&str, &str); 4] =
     [("ce-specversion", "1.0"), ("ce-id", "7"), ("ce-source", "/a%20b"), ("ce-type", "paid")];
 
 fn message(message: &ReceivedMessage, form: OctetStream) -> String {
-    let line = Renderer::new(form).message(message, message.envelope.id(TenantId(0)));
-    String::from_utf8(line.into()).unwrap()
+    text(Renderer::new(form).message(message, message.envelope.id(TenantId(0))))
+}
+
+/// The event that a subscriber gets, without its framing.
+fn text(line: Line) -> String {
+    let position = &Position::uncounted(5, None);
+    let mut framing = Framing::new("text/event-stream", None);
+    let mut chunks = Chunks::default();
+    framing.frame("", line, position, &mut chunks);
+    while framing.is_within_message() {
+        framing.resume(1_000, position, &mut chunks);
+    }
+    let event = String::from_utf8(chunks.finish().concat()).unwrap();
+    event.strip_prefix("id: 5\n").unwrap().strip_suffix("\n\n").unwrap().to_owned()
 }
 
 /// The line for a message that any client has published.
@@ -92,7 +107,7 @@ fn an_event_does_not_depend_on_the_message_before_it() {
             for next in &messages {
                 let mut renderer = Renderer::new(form);
                 renderer.message(before, before.envelope.id(TenantId(0)));
-                assert_eq!(renderer.message(next, next.envelope.id(TenantId(0))), message(next, form));
+                assert_eq!(text(renderer.message(next, next.envelope.id(TenantId(0)))), message(next, form));
             }
         }
     }
@@ -293,6 +308,34 @@ fn an_event_has_nothing_of_the_message_before_it() {
         let id = envelope.id(TenantId(0));
         let origin = overlay_protocol::message::Origin { time_ms, ..ORIGIN };
         let received = ReceivedMessage { origin, envelope, payload: payload.to_owned().into() };
-        assert_eq!(renderer.message(&received, id), message(&received, OctetStream::Base64));
+        assert_eq!(text(renderer.message(&received, id)), message(&received, OctetStream::Base64));
     }
+}
+
+#[test]
+fn data_that_escaping_makes_long_is_written_in_pieces() {
+    let text = "\u{1}\u{85}\u{1}€\"".repeat(5_000);
+    let json = json!(["\u{85}".repeat(20_000)]);
+    let marked = format!("\u{feff}{json}");
+    for (content_type, payload, data) in [
+        ("text/plain", text.clone().into_bytes(), json!(text)),
+        ("text/plain; charset=iso-8859-2", vec![0x85; 20_000], json!("\u{85}".repeat(20_000))),
+        (JSON.1, json.to_string().into(), json.clone()),
+        (JSON.1, marked.into(), json),
+    ] {
+        let message = received([("content-type", content_type)], &payload);
+        let line = Renderer::new(OctetStream::Base64).message(&message, message.envelope.id(TenantId(0)));
+        assert!(line.unescaped.is_some() && line.bytes < 4 * payload.len(), "{content_type}: {}", line.bytes);
+        let line = self::text(line);
+        assert!(!line.contains('\u{85}') && line.parse::<Value>().unwrap()["data"] == data, "{content_type}");
+    }
+}
+
+#[test]
+fn an_event_with_too_many_attributes_is_an_ordinary_message() {
+    let extensions = |count: usize| (0..count).map(|number| (format!("a{number}"), true)).collect::<Value>();
+    assert_has(&event(&[STRUCTURED], &structured(&extensions(1_020))), &json!({"a1019": true, "warnings": ""}));
+    assert_ordinary(&event(&[STRUCTURED], &structured(&extensions(1_021))), "at most 1,024 attributes");
+    assert_ordinary(&event(&[STRUCTURED], &structured(&json!({"rows": "a".repeat(64 << 10)}))), "64 KiB");
+    assert_ordinary(&event(&[STRUCTURED], &structured(&json!({"rows": [{}]}))), "a text, a boolean or an integer");
 }

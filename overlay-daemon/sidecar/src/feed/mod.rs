@@ -3,7 +3,7 @@
 //! [`overlay_protocol::feeds`] decides which application reads which feed. The tasks, sessions and timers are here. If the
 //! task of a feed panics, its readers resume in a replay, and are not current until that has caught up.
 
-mod replay_memory;
+mod session_memory;
 mod upstream;
 mod registry;
 mod reader;

@@ -6,16 +6,16 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use bytes::Bytes;
 use overlay_protocol::feeds::{self, Feed as _, Interest, Subscription, Topics};
 use overlay_protocol::subscriber::{Doubt, Position, Start};
 use overlay_protocol::time::Millis;
 use overlay_sync::CountedBytes;
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 
 use super::registry::Feeds;
 use super::upstream::Feed;
 use crate::authorization::BearerToken;
+use crate::event::Line;
 use crate::memory;
 use crate::pod_token::{Access, TokenGuard};
 use crate::problem::Problem;
@@ -26,7 +26,7 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 const FEW_FLOWS_BYTES: usize = 2 << 10;
 
 /// What a reader has for its application.
-pub(crate) type Next = feeds::Next<Bytes>;
+pub(crate) type Next = feeds::Next<Line>;
 
 /// Reads the messages and gaps of its topics.
 #[derive(Debug)]
@@ -51,9 +51,12 @@ impl Reader {
         let clock = feeds.clock();
         let id = feeds.next_reader_id();
         let mut subscription = Subscription::open(id, interest, start, &mut feeds.of(&token), clock.time())?;
-        let is_accepted = subscription.feed().is_accepted(ADMISSION_TIMEOUT).await?;
-        if !is_accepted {
-            subscription.handle_delay(&mut feeds.of(&token), clock.time())?;
+        let deadline = Instant::now() + ADMISSION_TIMEOUT;
+        while !subscription.feed().is_accepted(deadline).await? {
+            if Instant::now() >= deadline || !subscription.leave_retired_feed(&mut feeds.of(&token), clock.time())? {
+                subscription.handle_delay(&mut feeds.of(&token), clock.time())?;
+                break;
+            }
         }
         subscription.settle(clock.time());
         let flows_memory = feeds.budget().count(0);

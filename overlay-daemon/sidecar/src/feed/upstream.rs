@@ -1,11 +1,11 @@
 //! A feed: one subscription to the mesh, and the task that receives it into a buffer.
 
 use std::ops::{ControlFlow, DerefMut};
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use overlay_client::{
     Client, Event, ReceivedMessage, SessionError, SubscribeError, Subscription, TenantId, TopicFilter, Update,
 };
@@ -13,18 +13,18 @@ use overlay_protocol::counts::Cause;
 use overlay_protocol::feeds::{self, ReplayTurn, SharedBuffer, Topics};
 use overlay_protocol::subscriber::{self, Doubt, JoinPoint, Position, Start, TableSizes};
 use overlay_protocol::time::{Millis, Time};
-use overlay_service::budget::{Budget, Priority};
+use overlay_service::budget::Budget;
 use overlay_sync::CountedBytes;
 use overlay_transport::backoff::Backoff;
 use overlay_transport::clock::Clock;
 use overlay_transport::restart::{self, Panicked, catch_panic};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
-use tokio::task::{JoinSet, yield_now};
-use tokio::time::{sleep, timeout};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
+use tokio::task::{AbortHandle, JoinSet, yield_now};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::replay_memory::{AdmittedReplay, ReplayMemory};
-use crate::event::{OctetStream, Renderer};
-use crate::memory::{self, SESSION_BYTES};
+use super::session_memory::{AdmittedReplay, AdmittedSession, SessionMemory};
+use crate::event::{Line, OctetStream, Renderer};
+use crate::memory;
 use crate::problem::Problem;
 
 const MAX_SESSIONS: usize = TableSizes::DEFAULT.sessions;
@@ -45,8 +45,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 const LOG_INTERVAL_MS: u64 = 30_000;
 
 /// A gap, or a message as JSON. Clones share their memory.
-pub(crate) type Item = subscriber::Item<Bytes>;
-type Buffer = SharedBuffer<Bytes, Problem>;
+pub(crate) type Item = subscriber::Item<Line>;
+type Buffer = SharedBuffer<Line, Problem>;
 type End = feeds::End<Problem>;
 
 /// What all feeds have in common.
@@ -56,8 +56,8 @@ pub(super) struct Sessions {
     pub(super) budget: Arc<Budget>,
     octet_stream: OctetStream,
     live: Arc<Semaphore>,
-    replays: Arc<Semaphore>,
-    replay_memory: ReplayMemory,
+    replays: Semaphore,
+    memory: SessionMemory,
     /// The replays that wait for a session, or for its memory.
     waiting_replays: AtomicUsize,
     /// When the log last said that the mesh is away.
@@ -68,18 +68,26 @@ pub(super) struct Sessions {
 
 impl Sessions {
     pub(super) fn new(octet_stream: OctetStream, budget: Arc<Budget>) -> Self {
-        let [live, replays] = [MAX_SESSIONS; 2].map(|permits| Arc::new(Semaphore::new(permits)));
         Self {
             clock: Clock::start(),
-            replay_memory: ReplayMemory::new(Arc::clone(&budget)),
+            memory: SessionMemory::new(Arc::clone(&budget)),
             budget,
             octet_stream,
-            live,
-            replays,
+            live: Arc::new(Semaphore::new(MAX_SESSIONS)),
+            replays: Semaphore::new(MAX_SESSIONS),
             waiting_replays: AtomicUsize::new(0),
             logged_at: AtomicU64::new(0),
             restart_at: AtomicU64::new(0),
         }
+    }
+
+    fn open_live(&self) -> Result<LiveSession, Problem> {
+        let permit = Arc::clone(&self.live).try_acquire_owned().map_err(|_| {
+            Problem::unavailable(format!(
+                "all {MAX_SESSIONS} sessions with the mesh are in use: subscriptions with the same token share one"
+            ))
+        })?;
+        Ok(LiveSession { _permit: permit, memory: self.memory.evict_and_admit_live()? })
     }
 
     fn handle_panic(&self) {
@@ -98,7 +106,7 @@ impl Sessions {
         let now = self.clock.now();
         let has_come = |at: Option<Millis>| at.is_some_and(|at| at <= now);
         let is_wanted = self.waiting_replays.load(Ordering::Relaxed) > 0;
-        (is_wanted && has_come(turn.ends_at())) || (has_come(turn.stalls_at()) && self.replay_memory.is_short())
+        (is_wanted && has_come(turn.ends_at())) || (has_come(turn.stalls_at()) && self.memory.is_short())
     }
 
     fn log_delay(&self, error: &dyn std::fmt::Display) {
@@ -134,6 +142,15 @@ enum Admission {
     Delayed,
     Accepted,
     Refused(Problem),
+    /// Newer live feeds have taken its place.
+    Retired,
+}
+
+/// The session of a live feed.
+#[derive(Debug)]
+struct LiveSession {
+    _permit: OwnedSemaphorePermit,
+    memory: AdmittedSession,
 }
 
 /// What a feed's task and its readers both use.
@@ -142,11 +159,17 @@ struct State {
     buffer: Mutex<Buffer>,
     demand: Notify,
     admission: watch::Sender<Admission>,
+    /// None for a replay, and once the feed has ended.
+    live: Mutex<Option<LiveSession>>,
 }
 
 impl State {
     fn buffer(&self) -> MutexGuard<'_, Buffer> {
         self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn live(&self) -> MutexGuard<'_, Option<LiveSession>> {
+        self.live.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -157,6 +180,7 @@ pub(super) struct Feed {
     /// Where a replay begins. `None` for a live feed.
     replay_from: Option<Position>,
     state: Arc<State>,
+    receiver: AbortHandle,
     _task: JoinSet<()>,
     _memory: CountedBytes,
 }
@@ -173,21 +197,12 @@ impl Feed {
         let is_live = start == Start::Now;
         let time = sessions.clock.time();
         let position = start.position(time.unix_ms);
-        let permit = Arc::clone(if is_live { &sessions.live } else { &sessions.replays }).try_acquire_owned().ok();
-        if is_live && permit.is_none() {
-            let detail = format!(
-                "all {MAX_SESSIONS} sessions with the mesh are in use: subscriptions with the same token share one"
-            );
-            return Err(Problem::unavailable(detail));
-        }
-        if is_live {
-            memory::check(&sessions.budget, Priority::Brief, SESSION_BYTES)?;
-        }
+        let live = is_live.then(|| sessions.open_live()).transpose()?;
         let max_bytes = if is_live { LIVE_BYTES } else { REPLAY_BYTES };
         let buffer = Buffer::new(&start, doubt, max_bytes, sessions.budget.counter(), time);
         let point = buffer.events.seek_head();
         let admission = watch::Sender::new(Admission::Unanswered);
-        let state = Arc::new(State { buffer: Mutex::new(buffer), demand: Notify::new(), admission });
+        let state = Arc::new(State { buffer: buffer.into(), demand: Notify::new(), admission, live: live.into() });
         let replay_from = (!is_live).then(|| position.clone());
         let in_doubt_since = doubt.since_unix_ms;
         let receiver = Receiver {
@@ -199,15 +214,16 @@ impl Feed {
             in_doubt_since,
         };
         let mut task = JoinSet::new();
-        task.spawn(receiver.run(client, topics.iter().cloned().collect(), permit));
-        Ok((Self { topics, replay_from, state, _task: task, _memory: sessions.budget.count(FEED_BYTES) }, point))
+        let receiver = task.spawn(receiver.run(client, topics.iter().cloned().collect()));
+        let _memory = sessions.budget.count(FEED_BYTES);
+        Ok((Self { topics, replay_from, state, receiver, _task: task, _memory }, point))
     }
 
-    /// Whether the mesh accepts the feed within `wait`. The first attempt may take longer.
-    pub(super) async fn is_accepted(&self, wait: Duration) -> Result<bool, Problem> {
+    /// Whether the mesh accepts the feed before the `deadline`. The first attempt may take longer.
+    pub(super) async fn is_accepted(&self, deadline: Instant) -> Result<bool, Problem> {
         let mut admission = self.state.admission.subscribe();
-        let _ =
-            timeout(wait, admission.wait_for(|now| matches!(now, Admission::Accepted | Admission::Refused(_)))).await;
+        let is_final = |now: &Admission| !matches!(now, Admission::Unanswered | Admission::Delayed);
+        let _ = timeout_at(deadline, admission.wait_for(is_final)).await;
         let _ = admission.wait_for(|now| *now != Admission::Unanswered).await;
         match &*admission.borrow() {
             Admission::Refused(problem) => Err(problem.clone()),
@@ -217,7 +233,7 @@ impl Feed {
 }
 
 impl feeds::Feed for Feed {
-    type Body = Bytes;
+    type Body = Line;
     type Error = Problem;
 
     fn topics(&self) -> &Topics {
@@ -235,6 +251,12 @@ impl feeds::Feed for Feed {
     fn handle_demand(&self) {
         self.state.demand.notify_one();
     }
+
+    fn handle_retirement(&self) {
+        self.receiver.abort();
+        *self.state.live() = None;
+        self.state.admission.send_replace(Admission::Retired);
+    }
 }
 
 /// The task of a feed.
@@ -251,32 +273,21 @@ struct Receiver {
 
 impl Receiver {
     /// Fills the buffer, and closes it at the end, however that comes.
-    async fn run(self, client: Client, topics: Vec<TopicFilter>, permit: Option<OwnedSemaphorePermit>) {
-        let ended = catch_panic(self.fill(client, topics, permit)).await;
+    async fn run(self, client: Client, topics: Vec<TopicFilter>) {
+        let ended = catch_panic(self.fill(client, topics)).await;
         let end = ended.unwrap_or_else(|Panicked| {
             self.sessions.handle_panic();
             self.state.admission.send_replace(Admission::Delayed);
             End::Panicked
         });
         self.state.buffer().close(end);
+        *self.state.live() = None;
     }
 
-    async fn fill(&self, client: Client, topics: Vec<TopicFilter>, mut permit: Option<OwnedSemaphorePermit>) -> End {
-        if self.start != Start::Now {
-            self.sessions.wait_for_restart().await;
-        }
-        if permit.is_none() {
-            self.sessions.log_delay(&"all sessions that read the log are in use");
-            self.state.admission.send_replace(Admission::Delayed);
-            let _waiting = Waiting::new(&self.sessions.waiting_replays);
-            permit = Arc::clone(&self.sessions.replays).acquire_owned().await.ok();
-        }
-        let is_live = self.start == Start::Now;
-        let _live_memory = is_live.then(|| self.sessions.budget.count(SESSION_BYTES));
-        let replay = if is_live { None } else { Some(self.wait_for_memory().await) };
-        let receive_buffer = replay.as_ref().and_then(AdmittedReplay::receive_buffer);
-        let end = match self.subscribe(&client, topics, receive_buffer).await {
-            Ok(subscription) => {
+    async fn fill(&self, client: Client, topics: Vec<TopicFilter>) -> End {
+        let permit = if self.start == Start::Now { None } else { self.wait_for_session().await };
+        let end = match self.subscribe(&client, topics).await {
+            Ok((subscription, replay)) => {
                 if self.start == Start::Now {
                     self.state.buffer().handle_start(self.sessions.clock.time());
                 }
@@ -293,12 +304,36 @@ impl Receiver {
         end
     }
 
+    /// Waits until a replay may have one of the sessions.
+    async fn wait_for_session(&self) -> Option<SemaphorePermit<'_>> {
+        self.sessions.wait_for_restart().await;
+        if let Ok(permit) = self.sessions.replays.try_acquire() {
+            return Some(permit);
+        }
+        self.sessions.log_delay(&"all sessions that read the log are in use");
+        self.state.admission.send_replace(Admission::Delayed);
+        let _waiting = Waiting::new(&self.sessions.waiting_replays);
+        self.sessions.replays.acquire().await.ok()
+    }
+
+    /// Waits until a replay may try to connect. If the attempts of others hang, its readers get their answers meanwhile.
+    async fn wait_for_dial(&self) -> Option<SemaphorePermit<'_>> {
+        let mut dial = pin!(self.sessions.memory.await_dial());
+        if let Ok(dial) = timeout(MAX_RETRY_DELAY, &mut dial).await {
+            return dial;
+        }
+        self.state.admission.send_replace(Admission::Delayed);
+        dial.await
+    }
+
     /// Admits a replay to the budget. It waits until it fits: its readers were admitted, and are only behind.
-    async fn wait_for_memory(&self) -> AdmittedReplay<'_> {
+    async fn wait_for_memory(&self) -> (AdmittedReplay<'_>, Option<SemaphorePermit<'_>>) {
         loop {
-            if let Some(replay) = self.sessions.replay_memory.evict_and_admit() {
-                return replay;
+            let dial = self.wait_for_dial().await;
+            if let Some(replay) = self.sessions.memory.evict_and_admit_replay() {
+                return (replay, dial);
             }
+            drop(dial);
             self.sessions.log_delay(&"the sidecar's memory has no room for another session that reads the log");
             self.state.admission.send_replace(Admission::Delayed);
             let _waiting = Waiting::new(&self.sessions.waiting_replays);
@@ -311,19 +346,24 @@ impl Receiver {
         &self,
         client: &Client,
         topics: Vec<TopicFilter>,
-        receive_buffer: Option<usize>,
-    ) -> Result<Subscription, Problem> {
+    ) -> Result<(Subscription, Option<AdmittedReplay<'_>>), Problem> {
         let mut backoff = Backoff::new(Duration::from_millis(50), MAX_RETRY_DELAY);
         loop {
+            let attempt = if self.start == Start::Now { None } else { Some(self.wait_for_memory().await) };
+            let receive_buffer = match &attempt {
+                Some((replay, _)) => replay.session.receive_buffer,
+                None => self.state.live().as_ref().and_then(|live| live.memory.receive_buffer),
+            };
             let start = match self.start {
                 // Only once the application may have its answer, the start must not move any more.
                 Start::Since(_) if *self.state.admission.borrow() == Admission::Unanswered => self.start.clone(),
                 _ => self.start.postponed(self.opened_at, self.sessions.clock.time()),
             };
             let error = match client.follow_with_buffer(topics.clone(), start, receive_buffer).await {
-                Ok(subscription) => return Ok(subscription),
+                Ok(subscription) => return Ok((subscription, attempt.map(|(replay, _)| replay))),
                 Err(error) => error,
             };
+            drop(attempt);
             let wait = match &error {
                 SubscribeError::Session(SessionError::Rejected(rejection)) => {
                     rejection.retry_after.ok_or_else(|| rejection.clone())?
@@ -357,11 +397,7 @@ impl Receiver {
             }
             let update = subscription.next_state().await;
             if let Some(replay) = &mut replay {
-                match &update {
-                    Some(Ok(Update::Event(Event::Message(message)))) => replay.handle_message(message.payload.len()),
-                    _ if subscription.state().doubt.is_none() => replay.handle_current(),
-                    _ => {}
-                }
+                replay.handle_read();
             }
             let item = match update {
                 Some(Ok(Update::Event(event))) => self.handle_event(event, &subscription, &mut renderer),
@@ -385,7 +421,19 @@ impl Receiver {
             if burst_bytes >= BURST_BYTES {
                 burst_bytes = 0;
                 yield_now().await;
+                self.make_room().await;
             }
+        }
+    }
+
+    /// Gets back within the budget once the readers have had their turn. Stalled readers are closed first. If that is not
+    /// enough, the feed doesn't keep its last message for those that have not taken it.
+    async fn make_room(&self) {
+        let budget = &self.sessions.budget;
+        budget.await_evictions().await;
+        let mut buffer = self.state.buffer();
+        if buffer.events.bytes() > feeds::MIN_BYTES && budget.excess() > 0 {
+            buffer.events.clear();
         }
     }
 
@@ -411,7 +459,7 @@ impl Receiver {
     /// Puts the subscription's state into the buffer, after an item or without. Returns the bytes added.
     fn advance(&self, item: Option<Item>, subscription: &Subscription) -> usize {
         let state = subscription.state();
-        let body_bytes = if let Some(Item::Message { body, .. }) = &item { body.len() } else { 0 };
+        let body_bytes = if let Some(Item::Message { body, .. }) = &item { body.bytes } else { 0 };
         let item = item.map(|item| (item, body_bytes));
         let mut buffer = self.state.buffer();
         buffer.limit_growth(self.sessions.budget.buffer_allowance());
@@ -437,9 +485,6 @@ impl Receiver {
         let envelope = &message.envelope;
         // The position names this message, unless the daemon has not said which process it is.
         let id = state.position.last.map_or_else(|| envelope.id(TenantId(0)), |(_, id)| id);
-        // A response may hold the body for longer than the buffer does, so it counts itself.
-        let body = renderer.message(message, id);
-        let counted = self.sessions.budget.count(body.len());
         Item::Message {
             publisher: envelope.publisher,
             topic: envelope.topic.clone(),
@@ -447,7 +492,7 @@ impl Receiver {
             skips: envelope.skips(),
             serial: state.serial,
             is_repeat: state.repeat.is_some(),
-            body: memory::guarded(body, counted),
+            body: renderer.message(message, id).counted_in(&self.sessions.budget),
         }
     }
 }

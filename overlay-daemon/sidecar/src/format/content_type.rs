@@ -21,6 +21,9 @@ const TEXT: [&str; 12] = [
     "x-www-form-urlencoded",
 ];
 
+/// A longer text is not parsed, which would take many times its length.
+const MAX_BYTES: usize = 4 << 10;
+
 /// The media types of JSON with one value on each line.
 pub(crate) const JSON_LINES: [&str; 3] = ["application/x-ndjson", "application/ndjson", "application/jsonl"];
 
@@ -41,6 +44,9 @@ impl Form {
         // Most messages have this one, which is not worth parsing.
         if content_type == "application/json" {
             return Some(Self::Json);
+        }
+        if content_type.len() > MAX_BYTES {
+            return None;
         }
         // HTTP allows spaces around a semicolon, and `Mime` doesn't.
         let media_type: Mime = content_type.split(';').map(str::trim).collect::<Vec<_>>().join(";").parse().ok()?;

@@ -2,8 +2,58 @@
 
 use std::borrow::Cow;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use serde_json::Value;
+
+/// A long text is escaped in pieces of this size, so that no second copy of it is made.
+const PIECE_BYTES: usize = 8 << 10;
+
+/// What a text is to the line in which it stands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Syntax {
+    /// A value that is JSON already.
+    Json,
+    /// The content of a string.
+    Text,
+}
+
+impl Syntax {
+    /// What stands before and after such a text.
+    pub(crate) fn quote(self) -> &'static str {
+        if self == Self::Text { "\"" } else { "" }
+    }
+
+    /// Any piece of such a text, as it stands in the line.
+    pub(crate) fn escape(self, piece: &str) -> Cow<'_, str> {
+        // The compiler checks many bytes at once only if the loop never ends early.
+        let is_plain = |byte: u8| matches!(byte, b' '..=b'~') & (byte != b'"') & (byte != b'\\');
+        match self {
+            Self::Json => of_json(piece.into()),
+            Self::Text if piece.bytes().fold(true, |all, byte| all & is_plain(byte)) => piece.into(),
+            Self::Text => {
+                let mut string = to_string(&piece);
+                string.pop();
+                string.remove(0);
+                string.into()
+            }
+        }
+    }
+
+    /// An upper bound for the length of a text once it is escaped.
+    pub(crate) fn max_escaped_bytes(self, text: &str) -> usize {
+        let is_text = self == Self::Text;
+        let added_bytes = |byte: u8| {
+            let is_short = matches!(byte, b'"' | b'\\' | b'\n' | b'\r' | b'\t');
+            // These are the last bytes of the three characters at which some readers split.
+            let may_split = matches!(byte, 0x85 | 0xa8 | 0xa9);
+            let of_string = u8::from(is_short) + 5 * u8::from((byte < b' ') & !is_short);
+            usize::from(u8::from(is_text) * of_string + 4 * u8::from(may_split))
+        };
+        text.len() + text.bytes().fold(0, |sum: usize, byte| sum.wrapping_add(added_bytes(byte)))
+    }
+}
 
 /// Serializes a value without any character at which a line reader splits. Python's `splitlines` and Java's `Scanner`
 /// also split at U+0085, U+2028 and U+2029.
@@ -29,13 +79,30 @@ impl<'a> ObjectWriter<'a> {
 
     pub(crate) fn text(&mut self, name: &str, text: &str) {
         self.push_name(name);
-        self.push_string(text);
+        self.push(Syntax::Text, text);
     }
 
     /// Adds a member whose value is JSON already.
     pub(crate) fn json(&mut self, name: &str, json: &str) {
         self.push_name(name);
-        self.line.push_str(&of_json(json.into()));
+        self.push(Syntax::Json, json);
+    }
+
+    pub(crate) fn base64(&mut self, name: &str, bytes: &[u8]) {
+        self.begin(name, Syntax::Text);
+        STANDARD.encode_string(bytes, self.line);
+        self.line.push('"');
+    }
+
+    /// Begins a member whose value somebody else writes.
+    pub(crate) fn begin(&mut self, name: &str, syntax: Syntax) {
+        self.push_name(name);
+        self.line.push_str(syntax.quote());
+    }
+
+    /// Makes room for so many more bytes. A line that grows step by step is copied, and takes up to twice its length.
+    pub(crate) fn reserve(&mut self, bytes: usize) {
+        self.line.reserve_exact(bytes);
     }
 
     pub(crate) fn value(&mut self, name: &str, value: &Value) {
@@ -63,18 +130,19 @@ impl<'a> ObjectWriter<'a> {
 
     fn push_name(&mut self, name: &str) {
         self.push_comma();
-        self.push_string(name);
+        self.push(Syntax::Text, name);
         self.line.push(':');
     }
 
-    fn push_string(&mut self, text: &str) {
-        // The compiler checks many bytes at once only if the loop never ends early.
-        let is_plain = |byte: u8| matches!(byte, b' '..=b'~') & (byte != b'"') & (byte != b'\\');
-        if text.bytes().fold(true, |all, byte| all & is_plain(byte)) {
-            self.line.extend(["\"", text, "\""]);
-        } else {
-            self.line.push_str(&to_string(&text));
+    fn push(&mut self, syntax: Syntax, mut text: &str) {
+        self.line.push_str(syntax.quote());
+        while !text.is_empty() {
+            let end = (PIECE_BYTES..text.len()).find(|end| text.is_char_boundary(*end)).unwrap_or(text.len());
+            let (piece, rest) = text.split_at(end);
+            self.line.push_str(&syntax.escape(piece));
+            text = rest;
         }
+        self.line.push_str(syntax.quote());
     }
 }
 
@@ -112,6 +180,7 @@ mod tests {
             }
             object.finish();
             assert_eq!(line, to_string(&members));
+            assert!(Syntax::Text.escape(&text).len() <= Syntax::Text.max_escaped_bytes(&text), "{text:?}");
         }
     }
 }

@@ -8,6 +8,7 @@ use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use overlay_client::{TopicFilter, ValueSet, Values};
+use overlay_protocol::values::MAX_CONTENT_BYTES;
 use overlay_service::budget::Priority;
 use overlay_sync::CountedBytes;
 use serde::Serialize;
@@ -19,6 +20,7 @@ use super::values;
 use crate::authorization::BearerToken;
 use crate::format::content_type::{JSON_LINES, essence};
 use crate::format::value_input::{Input, Layout, Loaded};
+use crate::object_turns::transfer_bytes;
 use crate::problem::Problem;
 use crate::{Sidecar, bodies, digest, memory};
 
@@ -72,17 +74,17 @@ impl Body {
         let permit = sidecar.value_sets.reserve(size.max(MIN_RESERVED_BYTES)).await?;
         let (bytes, mut counted) =
             bodies::read_large(&sidecar.budget, digest::verified(request), size, TOO_LARGE).await?;
-        let loaded_bytes = Input::bytes_to_load(&bytes);
-        memory::check_capacity(&sidecar.budget, bytes.len() + loaded_bytes)?;
-        // So large a request might never fit beside the caches. Its bytes move into the count of the body.
-        let loaded = memory::evict_and_admit(&sidecar.budget, Priority::Upload, loaded_bytes)?;
-        counted.set(bytes.len() + loaded_bytes);
-        drop(loaded);
+        let text_bytes = bytes.len().max(Input::bytes_to_decode(&bytes));
+        grow(sidecar, &mut counted, bytes.len(), Input::bytes_to_decode(&bytes))?;
         let input = match Input::decode(bytes, layout) {
             Ok(input) => input,
             Err(_) if is_encoded => return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, ENCODED)),
             Err(error) => return Err(error.into()),
         };
+        counted.set(text_bytes);
+        // A large value is uploaded as an object.
+        let upload_bytes = if text_bytes > MAX_CONTENT_BYTES { transfer_bytes(Some(text_bytes as u64)) } else { 0 };
+        grow(sidecar, &mut counted, text_bytes, input.bytes_to_load() + upload_bytes)?;
         Ok((Self { input, is_encoded, unchecked_digest }, Room { _permit: permit, memory: counted }))
     }
 
@@ -96,6 +98,16 @@ impl Body {
         }
         Ok((set, Written { set: keys, warnings }))
     }
+}
+
+/// Adds `more` to what is `counted` for a request, which is `bytes`. So large a request might never fit beside the caches.
+fn grow(sidecar: &Sidecar, counted: &mut CountedBytes, bytes: usize, more: usize) -> Result<(), Problem> {
+    if more > 0 {
+        memory::check_capacity(&sidecar.budget, bytes + more)?;
+        drop(memory::evict_and_admit(&sidecar.budget, Priority::Upload, more)?);
+        counted.set(bytes + more);
+    }
+    Ok(())
 }
 
 /// `POST /values` sets keys, and leaves the others alone.

@@ -81,3 +81,12 @@ fn state_headers(state: &ValueState) -> HeaderMap {
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     headers
 }
+
+/// Reads the head of a request as each route would, and returns their refusals.
+#[cfg(test)]
+pub(super) fn parse_head(request: &axum::extract::Request) -> Vec<crate::problem::Problem> {
+    std::hint::black_box(long_poll::warning(request.headers()));
+    let of_write = parameters::Parameters::of(request, &["ttl", "object", "complete", "version", "prefix", "all"]);
+    let of_list = watch::parse(request.uri().query().unwrap_or_default());
+    of_write.err().into_iter().chain(of_list.err()).collect()
+}

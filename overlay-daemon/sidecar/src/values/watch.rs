@@ -41,14 +41,14 @@ enum Until {
     Unknown,
 }
 
-struct Query {
+pub(super) struct Query {
     keys: Vec<TopicFilter>,
     /// None for a list.
     until: Option<Until>,
     heartbeat: Option<Duration>,
 }
 
-fn parse(query: &str) -> Result<Query, Problem> {
+pub(super) fn parse(query: &str) -> Result<Query, Problem> {
     let mut keys = Vec::new();
     let mut until = None;
     let mut heartbeat = None;
@@ -187,6 +187,8 @@ impl Events {
                 Waited::Quiet => part.extend(if self.is_lines { &b" "[..] } else { b":\n" }),
             }
         }
+        // Each watch renders its own copy of a value.
+        self.budget.await_evictions().await;
         if matches!(self.stage, Stage::Open)
             && let Err(problem) = self.guard.check(Access::Values(self.watch.keys()))
         {

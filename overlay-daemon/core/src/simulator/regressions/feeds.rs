@@ -2,6 +2,7 @@
 //! its own.
 
 use overlay_protocol::counts::Cause;
+use overlay_protocol::feeds::MAX_LIVE;
 
 use super::super::application::UNTIL_RESUMED;
 use super::super::clients::ApplicationId;
@@ -74,6 +75,30 @@ fn a_newer_feed_does_not_hide_a_restart_from_a_feed_whose_link_is_silent() {
     world.run(30_000);
     assert_got_with_gap(&mut world, [ids[0]], 0);
     world.finish();
+}
+
+#[test]
+fn topics_that_come_one_after_the_other_keep_few_live_feeds() {
+    const TABLES: [&[&str]; 6] = [&["a"], &["b"], &["c"], &["d"], &["e"], &["f"]];
+    // Without a pause, feeds are retired before a daemon has accepted them.
+    for pause_ms in [0, 200] {
+        let mut world = started(mesh(3, Gaps::Allowed));
+        let (sidecar, ids) = sidecar_with(&mut world, At::First(0), 2);
+        let publisher = world.add_publisher("news", At::First(0), None);
+        world.pause_application(ids[0], 5_000);
+        for topics in TABLES {
+            world.publish(publisher, 1, SMALL);
+            world.add_application(sidecar, topics);
+            world.run(pause_ms);
+        }
+        world.run(500);
+        assert!(feeds_of(&world, sidecar) <= MAX_LIVE + 1, "the second reader of the first feed may need a replay");
+
+        world.run(20_000);
+        assert_got(&mut world, [ids[0], ids[1]], TABLES.len());
+        assert_eq!(feeds_of(&world, sidecar), 1);
+        world.finish();
+    }
 }
 
 /// A sidecar with four sessions for replays, whose twelve applications have left at different messages long ago.

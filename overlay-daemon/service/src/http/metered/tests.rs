@@ -1,24 +1,30 @@
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 
 use overlay_sync::ByteCounter;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
 
 use super::*;
+use crate::http::pool::{Pool, SOCKET_BYTES};
 
-const LIMIT: usize = 1 << 20;
+const LIMIT: usize = 4 << 20;
+const CONNECTION_BYTES: usize = SOCKET_BYTES + RECEIVE_BUFFER_BYTES;
 
-fn limited() -> Arc<Meter> {
-    Meter::new(Arc::new(Budget::fixed(ByteCounter::default(), LIMIT as u64, ())))
+fn limited() -> Arc<Pool> {
+    Pool::new(Arc::new(Budget::fixed(ByteCounter::default(), LIMIT as u64, ())), false)
 }
 
-async fn connect(meter: &Arc<Meter>) -> (MeteredStream, TcpStream) {
+async fn connect(pool: &Arc<Pool>) -> (MeteredStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let is_limited = pool.budget.limit().is_some();
+    if is_limited {
+        limit_new_sockets(&listener);
+    }
     let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let (stream, _) = listener.accept().await.unwrap();
     stream.writable().await.unwrap();
-    (MeteredStream::new(stream, Arc::clone(meter)), client)
+    (MeteredStream::new(stream, pool.open_account().unwrap(), is_limited), client)
 }
 
 /// Writes until the socket takes no more, and returns how much it has taken.
@@ -34,14 +40,14 @@ async fn fill(stream: &mut MeteredStream) -> usize {
     total
 }
 
-fn used(meter: &Meter) -> usize {
-    meter.budget.counter().total().try_into().unwrap()
+fn used(pool: &Pool) -> usize {
+    pool.budget.counter().total().try_into().unwrap()
 }
 
 #[tokio::test]
 async fn the_kernel_holds_little_for_a_client_that_does_not_read() {
-    for meter in [limited(), Meter::new(Arc::default())] {
-        let (mut stream, client) = connect(&meter).await;
+    for pool in [limited(), Pool::new(Arc::default(), false)] {
+        let (mut stream, client) = connect(&pool).await;
         let written = fill(&mut stream).await;
         let unsent = written - usize::try_from(rustix::io::ioctl_fionread(&client).unwrap()).unwrap();
         assert!(unsent <= 4 * PACKET_BYTES, "{unsent}");
@@ -50,27 +56,27 @@ async fn the_kernel_holds_little_for_a_client_that_does_not_read() {
 
 #[tokio::test]
 async fn what_is_unsent_counts_until_the_client_has_read_it() {
-    let meter = limited();
-    let (mut stream, mut client) = connect(&meter).await;
-    assert_eq!(used(&meter), CONNECTION_BYTES);
+    let pool = limited();
+    let (mut stream, mut client) = connect(&pool).await;
+    assert_eq!(used(&pool), CONNECTION_BYTES);
     let mut received = vec![0; fill(&mut stream).await];
-    assert!(used(&meter) > CONNECTION_BYTES);
+    assert!(used(&pool) > CONNECTION_BYTES);
     tokio::try_join!(stream.flush(), client.read_exact(&mut received)).unwrap();
-    assert_eq!(used(&meter), CONNECTION_BYTES);
+    assert_eq!(used(&pool), CONNECTION_BYTES);
     drop(stream);
-    assert_eq!(used(&meter), 0);
+    assert_eq!(used(&pool), 0);
 }
 
 #[tokio::test]
 async fn an_overdraft_closes_a_stalled_connection_and_not_one_that_is_read() {
-    let meter = limited();
-    let (mut stalled, _unread) = connect(&meter).await;
-    let (mut bystander, mut client) = connect(&meter).await;
+    let pool = limited();
+    let (mut stalled, _unread) = connect(&pool).await;
+    let (mut bystander, mut client) = connect(&pool).await;
     let mut writing = pin!(async {
         while stalled.write_all(&[0; 20_000]).await.is_ok() {}
         stalled.is_evicted()
     });
-    let _overdraft = meter.budget.count(LIMIT + 1);
+    let _overdraft = pool.budget.count(LIMIT + 1);
     let mut exchanges = pin!(async {
         loop {
             bystander.write_all(b"a").await.unwrap();
@@ -81,25 +87,18 @@ async fn an_overdraft_closes_a_stalled_connection_and_not_one_that_is_read() {
         is_evicted = &mut writing => assert!(is_evicted),
         () = &mut exchanges => {}
     }
-    assert_eq!(meter.budget.disconnects(), 1);
+    assert_eq!(pool.budget.disconnects(), 1);
 }
 
 #[tokio::test]
-async fn refused_uploads_close_no_stalled_connection() {
-    let meter = limited();
-    let (mut download, _slow_client) = connect(&meter).await;
+async fn new_connections_close_no_stalled_connection() {
+    let pool = limited();
+    let (mut download, _slow_client) = connect(&pool).await;
     fill(&mut download).await;
-    let mut uploads = Vec::new();
-    while used(&meter) < 2 * LIMIT {
-        let (mut stream, mut client) = connect(&meter).await;
-        client.write_all(b"a").await.unwrap();
-        stream.read_u8().await.unwrap();
-        stream.handle_lingering();
-        stream.handle_refused_upload();
-        uploads.push((stream, client));
-    }
+    let _accounts: Vec<_> = std::iter::from_fn(|| pool.open_account()).collect();
+    assert!(used(&pool) > LIMIT);
     fill(&mut download).await;
-    assert_eq!(meter.budget.disconnects(), 0);
+    assert_eq!(pool.budget.disconnects(), 0);
 }
 
 #[test]
@@ -110,20 +109,24 @@ fn a_truncated_write_keeps_the_order_of_its_parts() {
 }
 
 #[tokio::test]
-async fn refused_uploads_hold_up_new_connections_only_while_memory_is_short() {
-    let meter = Meter::new(Arc::new(Budget::fixed(ByteCounter::default(), 32 << 20, ())));
-    let mut uploads = Vec::new();
-    for _ in 0..9 {
-        let (mut stream, client) = connect(&meter).await;
-        stream.handle_refused_upload();
-        uploads.push((stream, client));
+async fn the_kernel_holds_little_of_a_body_until_that_is_read() {
+    let pool = limited();
+    let (mut stream, client) = connect(&pool).await;
+    client.writable().await.unwrap();
+    assert!(client.try_write(&[0; 100_000]).unwrap() >= LARGE_BODY_BYTES);
+    stream.get_ref().readable().await.unwrap();
+    assert!(rustix::io::ioctl_fionread(stream.get_ref()).unwrap() <= RECEIVE_BUFFER_BYTES as u64);
+
+    stream.read_exact(&mut [0; LARGE_BODY_BYTES]).await.unwrap();
+    assert_eq!(SockRef::from(stream.get_ref()).recv_buffer_size().unwrap(), LARGE_BUFFER_BYTES);
+    assert!(used(&pool) > LARGE_BUFFER_BYTES);
+}
+
+#[tokio::test]
+async fn only_a_kernel_that_fills_send_buffers_gets_small_ones() {
+    for fills_send_buffers in [false, true] {
+        let (stream, _client) = connect(&Pool::new(Arc::clone(&limited().budget), fills_send_buffers)).await;
+        let size = SockRef::from(stream.get_ref()).send_buffer_size().unwrap();
+        assert_eq!(size == SEND_BUFFER_BYTES, fills_send_buffers, "{size}");
     }
-    assert!(!meter.is_flooded());
-    let _others = meter.budget.count(31 << 20);
-    assert!(meter.is_flooded());
-    uploads[0].0.handle_drained_upload();
-    assert!(!meter.is_flooded());
-    uploads[0].0.handle_refused_upload();
-    uploads.pop();
-    assert!(!meter.is_flooded());
 }

@@ -1,5 +1,6 @@
 //! Reads many values at once, from the body of a request, a file, or the output of a command.
 
+mod extent;
 mod member;
 mod object;
 mod lines;
@@ -7,6 +8,7 @@ mod remarks;
 
 use std::hash::{BuildHasher, RandomState};
 
+use encoding_rs::Encoding;
 use overlay_client::content::{JsonCheck, flag_warning, is_json};
 use overlay_client::{Rejection, Topic, TopicFilter, ValueError, ValueSet, Values, Version};
 use overlay_protocol::grant::{TARGET_PREFIX, is_target};
@@ -89,9 +91,16 @@ impl Input {
         Self { is_idempotent: true, ..self }
     }
 
-    /// The most memory that [`Self::load`] takes beside this text.
-    pub(crate) fn bytes_to_load(text: &[u8]) -> usize {
-        max_set_bytes(text) + max_members(text) * size_of::<u64>()
+    /// The most memory that [`Self::decode`] takes beside these bytes. Only those with a byte order mark are copied.
+    pub(crate) fn bytes_to_decode(bytes: &[u8]) -> usize {
+        let decoder = Encoding::for_bom(bytes).map(|(encoding, _)| encoding.new_decoder());
+        decoder.and_then(|decoder| decoder.max_utf8_buffer_length_without_replacement(bytes.len())).unwrap_or(0)
+    }
+
+    /// The most memory that [`Self::or_object`] and [`Self::load`] take beside its text.
+    pub(crate) fn bytes_to_load(&self) -> usize {
+        let text = self.text.as_bytes();
+        max_set_bytes(text) + max_members(text) * size_of::<u64>() + extent::bytes_to_parse(text, self.layout)
     }
 
     /// Takes lines for one object unless the first has a `key`. An object may have any content type.

@@ -47,6 +47,17 @@ impl<'a> Members<'a> {
         Some(value.map_err(|_| "a key has half a surrogate pair, and so is not Unicode".to_owned()))
     }
 
+    /// Whether a member has this name.
+    pub(super) fn has(mut self, wanted: &str) -> bool {
+        while let Some(Ok(name)) = self.read::<String>() {
+            if name == wanted {
+                return true;
+            }
+            self.read::<&RawValue>();
+        }
+        false
+    }
+
     fn read_member(&mut self, name: &str) -> Result<Member<'a>, String> {
         let key = value_json::key(name)?;
         let json: &RawValue = self.read().ok_or(EXPECTED)??;

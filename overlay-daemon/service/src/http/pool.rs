@@ -1,0 +1,296 @@
+//! What a connection takes from the budget. It costs little until it borrows more.
+//!
+//! | It borrows | When | If the budget or its share is used up |
+//! | --- | --- | --- |
+//! | its socket, with a small receive buffer | at the accept | It takes a spare one, or waits. |
+//! | hyper's buffers | from the first bytes of a request until the client pauses | It takes a spare set, or waits. |
+//! | room for its head | if the head is long, or the client pauses within it | The request gets 503. |
+//! | large buffers | while a large body is read | It goes on with the small ones, which is slower. |
+//!
+//! The spares are beyond the budget. With them, probes and refusals are answered however full that is.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use overlay_sync::{ByteCounter, CountedBytes};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::budget::{Budget, Priority};
+
+/// The most that the kernel holds of what a client has sent, unless its connection has large buffers. With less, Linux
+/// would not widen the window of a connection that gets those.
+pub const RECEIVE_BUFFER_BYTES: usize = 10 << 10;
+/// The send buffer, where `TCP_NOTSENT_LOWAT` doesn't keep it empty.
+pub(super) const SEND_BUFFER_BYTES: usize = 16 << 10;
+/// The size of a large buffer in the kernel. It is Linux's default for a new socket.
+pub(super) const LARGE_BUFFER_BYTES: usize = 128 << 10;
+/// The size with which hyper's buffers for reading and for writing begin.
+pub(super) const HYPER_BUFFER_BYTES: usize = 8 << 10;
+/// What a socket takes in the kernel without its buffers, and the task of an idle connection in the process.
+pub(super) const SOCKET_BYTES: usize = 6 << 10;
+/// What a connection takes while it is served. Its request counts for the receive buffer.
+pub const SERVED_BYTES: usize = SOCKET_BYTES + 2 * HYPER_BUFFER_BYTES;
+/// So many spares exist of each kind. Routes may let only some of them wait.
+pub const SPARES: usize = 40;
+
+const IDLE_BYTES: usize = SOCKET_BYTES + RECEIVE_BUFFER_BYTES;
+/// A large receive buffer, and twice hyper's read buffer at its largest: a part of it is still in the request's body.
+const LARGE_BYTES: usize = 2 * LARGE_BUFFER_BYTES;
+/// A connection keeps so much of an unfinished head without a loan.
+const SHORT_HEAD_BYTES: usize = 1 << 10;
+/// A head takes this multiple of its length: hyper's buffer doubles as it grows, and routes copy the URL.
+const HEAD_FACTOR: usize = 3;
+/// Unfinished heads may take this fraction of the budget, and so may large buffers.
+const SHARE_DIVISOR: u64 = 8;
+
+/// What the connections of a server borrow from.
+#[derive(Debug)]
+pub(super) struct Pool {
+    pub(super) budget: Arc<Budget>,
+    /// Whether the kernel ignores `TCP_NOTSENT_LOWAT`, as gVisor does. Only small send buffers bound its sockets then.
+    pub(super) fills_send_buffers: bool,
+    sockets: AtomicUsize,
+    spare_sockets: Arc<Semaphore>,
+    spare_buffers: Arc<Semaphore>,
+    unfinished_heads: ByteCounter,
+    large_buffers: ByteCounter,
+}
+
+impl Pool {
+    pub(super) fn new(budget: Arc<Budget>, fills_send_buffers: bool) -> Arc<Self> {
+        let [spare_sockets, spare_buffers] = [SPARES; 2].map(|spares| Arc::new(Semaphore::new(spares)));
+        Arc::new(Self {
+            budget,
+            fills_send_buffers,
+            sockets: AtomicUsize::new(0),
+            spare_sockets,
+            spare_buffers,
+            unfinished_heads: ByteCounter::default(),
+            large_buffers: ByteCounter::default(),
+        })
+    }
+
+    pub(super) fn sockets(&self) -> usize {
+        self.sockets.load(Ordering::Relaxed)
+    }
+
+    /// With so many connections, idle ones leave a quarter of the budget for work.
+    pub(super) fn max_connections(&self) -> usize {
+        let bytes = self.budget.limit().and_then(|limit| usize::try_from(limit / 4 * 3).ok()).unwrap_or(usize::MAX);
+        bytes / (IDLE_BYTES + self.send_buffer_bytes(SEND_BUFFER_BYTES))
+    }
+
+    /// Opens the account of a new connection, unless that has to wait.
+    pub(super) fn open_account(self: &Arc<Self>) -> Option<Account> {
+        let fits = self.budget.fits(Priority::Brief, IDLE_BYTES + self.send_buffer_bytes(SEND_BUFFER_BYTES));
+        let spare_socket = if fits { None } else { Some(Arc::clone(&self.spare_sockets).try_acquire_owned().ok()?) };
+        self.sockets.fetch_add(1, Ordering::Relaxed);
+        let mut account = Account {
+            pool: Arc::clone(self),
+            memory: self.budget.count(0),
+            unadmitted: self.budget.mark_unadmitted(0),
+            is_served: false,
+            head_bytes: 0,
+            unfinished_head: self.unfinished_heads.count(0),
+            large_buffers: None,
+            unsent: 0,
+            spare_socket,
+            spare_buffers: None,
+        };
+        account.count();
+        Some(account)
+    }
+
+    fn send_buffer_bytes(&self, size: usize) -> usize {
+        if self.fills_send_buffers { size } else { 0 }
+    }
+
+    fn large_bytes(&self) -> usize {
+        LARGE_BYTES + self.send_buffer_bytes(LARGE_BUFFER_BYTES)
+    }
+
+    fn share(&self) -> u64 {
+        self.budget.limit().unwrap_or(u64::MAX) / SHARE_DIVISOR
+    }
+
+    fn can_lend(&self, lent: &ByteCounter, bytes: usize) -> bool {
+        lent.total() + bytes as u64 <= self.share() && self.budget.fits(Priority::Upload, bytes)
+    }
+}
+
+/// What one connection has borrowed.
+#[derive(Debug)]
+pub(super) struct Account {
+    pub(super) pool: Arc<Pool>,
+    memory: CountedBytes,
+    /// All of `memory` while the connection is not served, and otherwise its loans for a head and a body.
+    unadmitted: CountedBytes,
+    is_served: bool,
+    /// What its longest head since the last pause takes.
+    head_bytes: usize,
+    unfinished_head: CountedBytes,
+    large_buffers: Option<CountedBytes>,
+    /// What the kernel may hold of its responses.
+    unsent: usize,
+    spare_socket: Option<OwnedSemaphorePermit>,
+    spare_buffers: Option<OwnedSemaphorePermit>,
+}
+
+impl Account {
+    /// Waits until the connection may be served.
+    pub(super) async fn borrow_buffers(&mut self) {
+        if !self.pool.budget.fits(Priority::Brief, SERVED_BYTES - IDLE_BYTES) {
+            self.spare_buffers = Arc::clone(&self.pool.spare_buffers).acquire_owned().await.ok();
+        }
+        self.is_served = true;
+        self.count();
+    }
+
+    /// Notes that hyper's buffers have been freed.
+    pub(super) fn return_buffers(&mut self) {
+        self.is_served = false;
+        self.spare_buffers = None;
+        self.head_bytes = 0;
+        self.unfinished_head.set(0);
+        self.count();
+    }
+
+    /// Whether it is served beyond the budget, so that others may be waiting for it.
+    pub(super) fn has_spare_buffers(&self) -> bool {
+        self.spare_buffers.is_some()
+    }
+
+    /// Gives its spares back if the budget has room for the connection by now.
+    pub(super) fn return_spares(&mut self) {
+        let has_spares = self.spare_socket.is_some() || self.spare_buffers.is_some();
+        if has_spares && self.pool.budget.fits(Priority::Brief, 0) {
+            self.spare_socket = None;
+            self.spare_buffers = None;
+        }
+    }
+
+    /// Whether it may hold `length` bytes of an unfinished head. Otherwise that counts as a refusal.
+    pub(super) fn borrow_head(&mut self, length: usize) -> bool {
+        let free_bytes = if self.is_served { HYPER_BUFFER_BYTES } else { SHORT_HEAD_BYTES };
+        let bytes = HEAD_FACTOR * length;
+        if length <= free_bytes || bytes <= self.head_bytes {
+            return true;
+        }
+        if !self.pool.can_lend(&self.pool.unfinished_heads, bytes - self.head_bytes) {
+            self.pool.budget.count_refusal();
+            return false;
+        }
+        self.head_bytes = bytes;
+        self.unfinished_head.set(bytes);
+        self.count();
+        true
+    }
+
+    /// Notes that a head is complete. hyper keeps its buffer.
+    pub(super) fn handle_request(&mut self) {
+        self.unfinished_head.set(0);
+    }
+
+    pub(super) fn has_large_buffers(&self) -> bool {
+        self.large_buffers.is_some()
+    }
+
+    /// Returns whether it has got large buffers by this call.
+    pub(super) fn borrow_large_buffers(&mut self) -> bool {
+        let pool = &self.pool;
+        if self.has_large_buffers() || !pool.can_lend(&pool.large_buffers, pool.large_bytes()) {
+            return false;
+        }
+        self.large_buffers = Some(pool.large_buffers.count(pool.large_bytes()));
+        self.count();
+        true
+    }
+
+    /// Gives its large buffers back if others may need them, and returns whether it has. It rather keeps them: the kernel
+    /// can't take a window back, and so drops some of the next body, which the client sends again only after a while.
+    pub(super) fn return_large_buffers(&mut self) -> bool {
+        let are_scarce = self.pool.large_buffers.total() > self.pool.share() / 2;
+        let is_returned = self.large_buffers.take_if(|_| are_scarce).is_some();
+        self.count();
+        is_returned
+    }
+
+    pub(super) fn set_unsent(&mut self, bytes: usize) {
+        self.unsent = bytes;
+        self.count();
+    }
+
+    fn count(&mut self) {
+        let loans = self.head_bytes + if self.has_large_buffers() { self.pool.large_bytes() } else { 0 };
+        let outbound = self.unsent.max(self.pool.send_buffer_bytes(SEND_BUFFER_BYTES));
+        let bytes = if self.is_served { SERVED_BYTES } else { IDLE_BYTES } + loans + outbound;
+        self.memory.set(bytes);
+        self.unadmitted.set(if self.is_served { loans } else { bytes });
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        self.pool.sockets.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter;
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    const LIMIT: u64 = 8 << 20;
+
+    fn pool() -> Arc<Pool> {
+        Pool::new(Arc::new(Budget::fixed(ByteCounter::default(), LIMIT, ())), false)
+    }
+
+    fn is_served_at_once(account: &mut Account) -> bool {
+        pin!(account.borrow_buffers()).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+    }
+
+    #[test]
+    fn connections_that_borrow_all_they_can_exceed_the_budget_only_by_the_spares() {
+        let pool = pool();
+        let borrow_all = || {
+            let mut account = pool.open_account()?;
+            is_served_at_once(&mut account);
+            account.borrow_head(60_000);
+            account.borrow_large_buffers();
+            Some(account)
+        };
+        let _accounts: Vec<_> = iter::from_fn(borrow_all).take(10_000).collect();
+        let beyond = pool.budget.counter().total() - Priority::Brief.threshold(LIMIT);
+        assert!(beyond <= (SPARES * SERVED_BYTES) as u64, "{beyond}");
+        assert!([&pool.unfinished_heads, &pool.large_buffers].iter().all(|lent| lent.total() <= LIMIT / 8));
+    }
+
+    #[test]
+    fn a_full_budget_serves_connections_in_turn() {
+        let pool = pool();
+        let mut accounts: Vec<_> = iter::from_fn(|| pool.open_account()).take(100).collect();
+        let others = pool.budget.count(2 * LIMIT as usize);
+        let served = accounts.iter_mut().map(is_served_at_once).filter(|is_served| *is_served).count();
+        assert_eq!(served, SPARES);
+        accounts[0].return_buffers();
+        assert!(is_served_at_once(&mut accounts[98]) && !is_served_at_once(&mut accounts[99]));
+
+        drop(others);
+        accounts[1].return_spares();
+        assert_eq!(pool.spare_buffers.available_permits(), 1);
+    }
+
+    #[test]
+    fn idle_connections_keep_at_most_half_of_the_large_buffers() {
+        let pool = pool();
+        let mut accounts: Vec<_> = iter::from_fn(|| pool.open_account()).take(5).collect();
+        let borrowed: Vec<_> = accounts.iter_mut().map(Account::borrow_large_buffers).collect();
+        assert_eq!(borrowed, [true, true, true, true, false]);
+        let returned: Vec<_> = accounts.iter_mut().map(Account::return_large_buffers).collect();
+        assert_eq!(returned, [true, true, false, false, false]);
+    }
+}

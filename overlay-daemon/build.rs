@@ -15,7 +15,7 @@ const SETTINGS: [&str; 5] = [
     "dirty_decay_ms:5000",
     // Otherwise every large block takes one more page, which is 6 % of each piece of an object.
     "cache_oblivious:false",
-    // See `allocator::refuse_huge_pages`. This covers what is allocated before that, and the other commands.
+    // See `allocator::refuse_huge_pages`. This covers the heap before that, and the other commands.
     "thp:never",
 ];
 

@@ -32,8 +32,35 @@ pub fn start_background_thread() -> Result<(), String> {
 ///
 /// Many distributions use them wherever 2 MiB fit. Each thread's stack and each sparse part of the heap then take that much,
 /// and a sidecar of 32Mi loses a third of its memory. Child processes would inherit this, so it is for commands without any.
+///
+/// jemalloc maps its metadata before `main`, and its setting `thp:never` leaves that out. Only a new start gives those huge
+/// pages back. So a process that has some executes its program again, which keeps the refusal (`PR_SET_THP_DISABLE`(2const)).
 pub fn refuse_huge_pages() {
-    // Sandboxes such as gVisor may lack the call.
     #[cfg(target_os = "linux")]
-    let _unsupported = rustix::thread::disable_transparent_huge_pages(true);
+    {
+        use std::env;
+        use std::os::unix::process::CommandExt;
+
+        use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
+
+        // Sandboxes such as gVisor may lack the call.
+        let was_allowed = transparent_huge_pages_are_disabled() == Ok(false);
+        let is_refused = disable_transparent_huge_pages(true).is_ok();
+        if was_allowed
+            && is_refused
+            && has_huge_pages()
+            && let Ok(program) = env::current_exe()
+        {
+            let mut arguments = env::args_os();
+            let name = arguments.next().unwrap_or_default();
+            // If that fails, the process goes on with its huge pages.
+            let _error = std::process::Command::new(program).arg0(name).args(arguments).exec();
+        }
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn has_huge_pages() -> bool {
+    let memory = std::fs::read_to_string("/proc/self/smaps_rollup").unwrap_or_default();
+    memory.lines().filter_map(|line| line.strip_prefix("AnonHugePages:")).any(|size| size.trim() != "0 kB")
 }

@@ -92,8 +92,12 @@ fn count_values(mut list: Response<Body>) -> Result<usize> {
 fn daemons_and_sidecars_take_no_huge_pages() -> Result<()> {
     let target = Target::start(profile::primary())?;
     let daemon = target.mesh.process_of(&target.daemon)?.as_raw_pid().cast_unsigned();
-    for process in [daemon, target.sidecar.process.id()] {
+    // With this, jemalloc's metadata gets huge pages before `main`, as it does where the kernel's setting is `always`.
+    let log = target.mesh.folder().join("huge");
+    let huge = Sidecar::with_variables(&target.daemon.socket, &log, &[("MALLOC_CONF", "metadata_thp:always")])?;
+    for process in [daemon, target.sidecar.process.id(), huge.process.id()] {
         assert_eq!(proc_field(&format!("/proc/{process}/status"), "THP_enabled:")?, 0);
+        assert_eq!(proc_field(&format!("/proc/{process}/smaps_rollup"), "AnonHugePages:")?, 0);
     }
     Ok(())
 }

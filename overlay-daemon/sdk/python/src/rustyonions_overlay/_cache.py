@@ -191,7 +191,10 @@ class Cache(_BaseCache[V]):
 
     def get(self, key: str) -> V:
         """Returns the cached value, or else the loader's. Callers that miss the same key share one load."""
-        entries = self._entries.by_pid[getpid()]
+        try:
+            entries = self._entries.by_pid[getpid()]
+        except KeyError:
+            entries = self._entries.get()
         name = key if type(key) is str else _checked_key(key)
         entry = entries.hit(name)
         return self._miss(entries, name, key) if entry is None else entry.value
@@ -255,7 +258,10 @@ class AsyncCache(_BaseCache[V]):
 
     async def get(self, key: str) -> V:
         """Returns the cached value, or else the loader's. Callers that miss the same key share one load."""
-        entries = self._entries.by_pid[getpid()]
+        try:
+            entries = self._entries.by_pid[getpid()]
+        except KeyError:
+            entries = self._entries.get()
         name = key if type(key) is str else _checked_key(key)
         entry = entries.hit(name)
         return await self._miss(entries, name, key) if entry is None else entry.value

@@ -6,7 +6,7 @@ from typing import Generic, TypeVar
 
 from ._connection import Connection, Event
 from ._flight import Entry
-from ._nesting import enclosing
+from ._nesting import enclosing_loaders
 from ._read import Read
 from ._relay import HEARTBEAT_LIFETIME, is_heartbeat
 from ._sidecar import TIMEOUT, OverlayError, Request, Sidecar
@@ -37,6 +37,7 @@ class Entries(Follower, Generic[V]):
         # Until when the last heartbeat counts.
         self._vouched_until = -math.inf if self._needs_heartbeats else math.inf
         self.store = Store[V](max_entries, ttl, lambda: self.current)
+        self._count_hit = self.store.hits.increment
 
     @property
     def current(self) -> bool:
@@ -100,7 +101,7 @@ class Entries(Follower, Generic[V]):
         if now >= self.connection.current_until or now >= self._vouched_until:
             return None
         store = self.store
-        if enclosing.get() and store.needs_fresh_load():
+        if enclosing_loaders() and store.needs_fresh_load():
             return None
         entries = store.entries
         try:
@@ -111,7 +112,7 @@ class Entries(Follower, Generic[V]):
         except KeyError:
             # It is absent, or has just been dropped or evicted.
             return None
-        store.hits.increment()
+        self._count_hit()
         return entry
 
     def read(self, keys: list[str]) -> Read[V]:

@@ -18,20 +18,22 @@ class Loader:
     is_running: bool = True
 
 
-enclosing: ContextVar[tuple[Loader, ...]] = ContextVar("rustyonions_overlay.enclosing", default=())
+_enclosing: ContextVar[tuple[Loader, ...]] = ContextVar("rustyonions_overlay.enclosing", default=())
+# It includes loaders that have ended. Each cache hit calls it, so it is bound once.
+enclosing_loaders = _enclosing.get
 
 
 def running_loaders() -> tuple[Loader, ...]:
-    loaders = enclosing.get()
+    loaders = enclosing_loaders()
     return loaders and tuple(loader for loader in loaders if loader.is_running)
 
 
 @contextlib.contextmanager
 def within(loader: Loader) -> Iterator[None]:
     try:
-        enclosing.set((*running_loaders(), loader))
+        _enclosing.set((*running_loaders(), loader))
         yield
     finally:
         loader.is_running = False
         # The garbage collector may end an abandoned task's load in any context, so this restores no saved value.
-        enclosing.set(running_loaders())
+        _enclosing.set(running_loaders())

@@ -21,24 +21,21 @@ log = logging.getLogger("rustyonions_overlay")
 _FORK_DELAY = 2.0
 
 
-class _States(dict[int, T]):
-    def __init__(self, create: Callable[[], T]) -> None:
-        self._create = create
-
-    def __missing__(self, pid: int) -> T:
-        return self.setdefault(pid, self._create())
-
-
 class PerProcess(Generic[T]):
     """Gives each process its own state. It goes by the process id, since some servers fork without Python's hooks."""
 
     def __init__(self, create: Callable[[], T]) -> None:
+        self._create = create
         # The ancestors' states stay referenced: their finalizers could wait for a lock that was held at the fork.
         # A cache hit looks here itself, which saves it a call.
-        self.by_pid = _States(create)
+        self.by_pid: dict[int, T] = {}
 
     def get(self) -> T:
-        return self.by_pid[os.getpid()]
+        try:
+            return self.by_pid[os.getpid()]
+        except KeyError:
+            pass
+        return self.by_pid.setdefault(os.getpid(), self._create())
 
 
 @dataclass

@@ -1,5 +1,6 @@
 // The application of the suite, with the library for Node.js. tests/libraries/app.py describes its commands.
 
+import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -169,8 +170,11 @@ const commands = {
   invalidate: ({ keys, timeout }) => open.cache.invalidate(keys.length === 1 ? keys[0] : keys, limits(timeout)),
   clear: ({ timeout }) => open.cache.clear(limits(timeout)),
   stats({ what = "cache" }) {
-    const { unsentKeys, ...rest } = open[what].stats;
-    return { ...rest, unsent_keys: unsentKeys };
+    const { stats } = open[what];
+    const { unsentKeys, ...logged } = JSON.parse(JSON.stringify(stats));
+    assert.equal(inspect(stats), inspect({ ...logged, unsentKeys }));
+    assert.equal(stats.unsentKeys, unsentKeys);
+    return { ...logged, unsent_keys: unsentKeys };
   },
   loaded({ load, ...answer }) {
     loads.get(load)(answer);

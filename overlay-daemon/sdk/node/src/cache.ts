@@ -1,6 +1,6 @@
 // A read-through cache whose keys are dropped by messages.
 
-import { types } from "node:util";
+import { inspect, types } from "node:util";
 import type { Connection } from "./connection.js";
 import { matches, wellFormed } from "./encoding.js";
 import { OverlayError } from "./error.js";
@@ -30,7 +30,12 @@ export interface CacheOptions<V = never> {
   requireRelay?: boolean;
 }
 
-/** What a cache has done. Each key of a read counts once under one of the first three. */
+/**
+ * What a cache has done. Each key of a read counts once under one of the first three.
+ *
+ * A cache's `stats` has the others too. They are not enumerable, so deep comparisons and spreading ignore them, but
+ * `JSON.stringify` and `console.log` show them.
+ */
 export interface CacheStats {
   /** The cache had the key. */
   hits: number;
@@ -39,15 +44,15 @@ export interface CacheStats {
   /** The cache was not current, or was read from within another cache's loader. */
   bypassed: number;
   /** How many it has now. */
-  entries: number;
+  entries?: number;
   /** The entries that `maxEntries` has pushed out. */
-  evictions: number;
+  evictions?: number;
   /** The calls of either loader. */
-  loads: number;
+  loads?: number;
   /** How often it was emptied while it had entries. */
-  flushes: number;
+  flushes?: number;
   /** The invalidated keys that the mesh has yet to accept. A `clear` counts as one. */
-  unsentKeys: number;
+  unsentKeys?: number;
 }
 
 /** Understands an array of strings, and a pack of such arrays and strings. Any other message stands for all keys. */
@@ -63,6 +68,16 @@ function checkValues<V>(values: ReadonlyMap<string, V>): ReadonlyMap<string, V> 
     throw new TypeError("the keys of a cache are strings: convert those that loadMany returns");
   }
   return values;
+}
+
+/** Programs compare whole stats, and take each enumerable member for a count of reads. */
+function snapshot(all: Required<CacheStats>): Required<CacheStats> {
+  const stats = { ...all };
+  const { hits, misses, bypassed } = all;
+  for (const name of Object.keys(all)) {
+    Object.defineProperty(stats, name, { enumerable: name in { hits, misses, bypassed } });
+  }
+  return Object.defineProperties(stats, { toJSON: { value: () => all }, [inspect.custom]: { value: () => all } });
 }
 
 /** The stores of each client's open caches, with their topics. */
@@ -116,9 +131,10 @@ export class Cache<V> {
   }
 
   /** A snapshot of the counts. */
-  get stats(): CacheStats {
+  get stats(): Required<CacheStats> {
     const { counts, entries } = this.#store;
-    return { ...counts, entries: entries.size, evictions: entries.evictions, unsentKeys: this.#outbox.unsentKeys };
+    const unsentKeys = this.#outbox.unsentKeys;
+    return snapshot({ ...counts, entries: entries.size, evictions: entries.evictions, unsentKeys });
   }
 
   /** Resolves once the cache is current. It rejects with the reason when the time is over, or the cache is closed. */

@@ -25,7 +25,7 @@ async function changeReachesTheOtherReplica(): Promise<void> {
   expect(await there.cache.get("tea")).toBe(3);
   await here.change("tea", 4);
   expect(await there.cache.get("tea")).toBe(4);
-  expect(there.cache.stats).toMatchObject({ hits: 1, misses: 2, bypassed: 0 });
+  expect(there.cache.stats).toEqual({ hits: 1, misses: 2, bypassed: 0 });
 }
 
 test("a change reaches another replica without a sidecar", changeReachesTheOtherReplica);

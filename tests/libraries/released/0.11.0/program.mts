@@ -13,8 +13,7 @@ async function until(condition: () => unknown): Promise<void> {
 
 /** People build these in their own tests, so no type may require more. */
 function records(): void {
-  // The upgrade to 0.12 asks for this where a program builds or compares whole stats.
-  const stats: Pick<CacheStats, "hits" | "misses" | "bypassed"> = { hits: 1, misses: 2, bypassed: 3 };
+  const stats: CacheStats = { hits: 1, misses: 2, bypassed: 3 };
   const counts: number[] = [stats.hits, stats.misses, stats.bypassed];
   assert.deepEqual(counts, [1, 2, 3]);
   const value: Value = { data: "a", version: "1", contentType: "text/plain" };
@@ -63,12 +62,7 @@ async function caches(client: Client): Promise<void> {
   there.close();
   const before: CacheStats = there.stats;
   await there.get("tea");
-  assert.deepEqual(there.stats, {
-    ...there.stats,
-    hits: before.hits,
-    misses: before.misses,
-    bypassed: before.bypassed + 1,
-  });
+  assert.deepEqual(there.stats, { ...before, bypassed: before.bypassed + 1 });
   await assert.rejects(there.waitUntilCurrent({ timeout: 100 }), OverlayError);
 }
 
@@ -82,7 +76,7 @@ async function inMemory(): Promise<void> {
   price = 5;
   await here.invalidate("tea");
   assert.equal(await there.get("tea"), 5);
-  assert.deepEqual(there.stats, { ...there.stats, hits: 1, misses: 2, bypassed: 0 });
+  assert.deepEqual(there.stats, { hits: 1, misses: 2, bypassed: 0 });
   await client.set("flag", true);
   assert((await client.get("flag")).value && !(await other.get("flag")).value);
   await client.close();

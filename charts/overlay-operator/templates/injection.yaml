@@ -155,15 +155,25 @@ spec:
         variables.asked.transformList(i, own, variables.limits[i].transformMap(r, limit,
           variables.isNeutral ? (variables.containers.all(c, c.?resources.?requests[?r].hasValue()) ? '0' : '')
           : variables.isGuaranteed ? limit : string(own.?resources.?requests[?r].orValue(''))))
-    # In bytes. To the kubelet, 0 is no limit.
-    - name: podMemory
-      expression: int(quantity(object.spec.?resources.?limits[?'memory'].orValue('0')).asApproximateFloat())
-    # The memory limits of the running containers.
+    # The memory limits of the running containers, in bytes. To the kubelet, 0 is no limit.
     - name: containerMemory
       expression: >-
         (object.spec.containers + object.spec.?initContainers.orValue([]).filter(c, c.?restartPolicy.orValue('') == 'Always'))
           .map(c, int(quantity(c.?resources.?limits[?'memory'].orValue('0')).asApproximateFloat()))
-    # What these and the follower's request leave of the pod's limit.
+    - name: allMemory
+      expression: variables.containers.map(c, int(quantity(c.?resources.?limits[?'memory'].orValue('0')).asApproximateFloat()))
+    # The pod's limit, or the one that Kubernetes derives after admission.
+    - name: podMemory
+      expression: >-
+        object.spec.?resources.?limits[?'memory'].hasValue()
+        ? int(quantity(object.spec.resources.limits['memory']).asApproximateFloat())
+        : ['requests', 'limits'].all(kind, size(object.spec.?resources[?kind].orValue({})) == 0) ||
+          !variables.containers.all(c, c.?resources.?limits[?'memory'].hasValue()) ? 0
+        : (variables.allMemory + [
+            variables.containerMemory.sum(),
+            int(quantity(object.spec.?resources.?requests[?'memory'].orValue('0')).asApproximateFloat())
+          ]).max()
+    # What the running containers and the follower's request leave of the pod's limit.
     - name: freeMemory
       expression: >-
         variables.podMemory - variables.containerMemory.map(limit, limit > 0 ? limit : variables.podMemory).sum() -

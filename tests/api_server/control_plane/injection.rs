@@ -128,6 +128,10 @@ pub(crate) fn a_sidecar_gets_its_share_of_a_pod_level_limit(world: &World) -> Re
         ("chosen", "{limits: {memory: 128Mi}}", "{limits: {memory: 64Mi}}", Some(16)),
         ("chosen", "{limits: {memory: 80Mi}}", "{}", Some(40)),
         ("chosen", "{limits: {cpu: 1}}", "{}", None),
+        // Kubernetes derives the pod's limit from these.
+        ("mesh", "{limits: {cpu: 1}}", "{limits: {memory: 400Mi}}", Some(100)),
+        ("mesh", "{requests: {cpu: 1}}", "{limits: {memory: 400Mi}}", Some(100)),
+        ("mesh", "{requests: {memory: 1Gi}}", "{limits: {memory: 400Mi}}", Some(224)),
     ] {
         let mut pod = pod_with(mesh, of_containers)?;
         pod["spec"]["resources"] = yaml(of_pod)?;

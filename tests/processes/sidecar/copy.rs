@@ -142,7 +142,7 @@ fn while_the_daemon_is_frozen_the_copy_answers_and_polls_say_that_it_is_not_curr
 }
 
 #[test]
-fn after_the_mesh_has_forgotten_reads_and_polls_say_so_and_a_watch_keeps_its_keys() -> Result<()> {
+fn after_the_mesh_has_forgotten_reads_and_polls_say_so_and_a_watch_drops_its_keys() -> Result<()> {
     let target = Target::with_source()?;
     let token = target.token()?;
     let headers = [("authorization", token.as_str()), ("accept", "application/x-ndjson")];
@@ -158,10 +158,14 @@ fn after_the_mesh_has_forgotten_reads_and_polls_say_so_and_a_watch_keeps_its_key
     ensure!(poll.answer()?.0 == 404, "the poll has missed that the fill lacks its key");
 
     target.write("PUT", "/values/flags/last", "")?;
+    let mut removed = Vec::new();
     for line in BufReader::new(watch.into_body().into_reader()).lines() {
         let event: Value = serde_json::from_str(&line?)?;
-        ensure!(event["type"] != "delete", "{event}");
+        if event["type"] == "delete" {
+            removed.push(event["key"].clone());
+        }
         if event["key"] == "flags/last" {
+            assert_eq!(removed, ["flags/a"]);
             return Ok(());
         }
     }

@@ -149,6 +149,7 @@ fn process_tests_leave_the_profile_to_the_harness() -> Result<()> {
     };
     let exceptions = [
         "files/following.rs",       // 200 MB don't fit a Micronode
+        "files/lifetimes.rs",       // needs amnesia
         "objects/disk.rs",          // needs a disk
         "objects/restarts.rs",      // needs a disk
         "profiles.rs",              // compares the two

@@ -32,6 +32,7 @@ mod permissions;
 mod proxies;
 mod publishing;
 mod requests;
+mod starting;
 mod stopping;
 mod subscriptions;
 mod values;

@@ -32,6 +32,8 @@ pub(crate) const MAX_PUBLISH: Duration = Duration::from_secs(86_400);
 pub(crate) const OBJECT: Duration = Duration::from_secs(30);
 /// Without a message for this long, a publisher closes its session.
 pub(crate) const UNUSED: Duration = Duration::from_secs(60);
+/// How long a new subscription looks for another daemon, if its first one is still starting.
+pub(crate) const STARTED_DAEMON: Duration = Duration::from_secs(2);
 /// Between two attempts of a subscription to leave a daemon that is silent or has no peers.
 pub(crate) const MOVE_INTERVAL: Duration = Duration::from_secs(5);
 

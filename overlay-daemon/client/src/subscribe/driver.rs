@@ -12,7 +12,7 @@ use overlay_protocol::identity::{Incarnation, TenantId, TopicFilter};
 use overlay_protocol::subscriber::{self, Doubt, Position, Start, SubscriptionState};
 use overlay_protocol::time::Time;
 use overlay_transport::backoff::Backoff;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::connection::endpoint::{AnySession, ConnectError, Connector};
 use crate::connection::session::StreamId;
@@ -136,6 +136,9 @@ pub(crate) struct Driver {
 
 impl Driver {
     /// Subscribes, with a single attempt.
+    ///
+    /// A daemon that is starting can give a new subscription only a time as its position, at which resuming brings a gap.
+    /// So another daemon is preferred, as long as nothing was promised. In a rolling restart there is one.
     pub(crate) async fn open(
         connector: Arc<Connector>,
         tenant: TenantId,
@@ -143,7 +146,38 @@ impl Driver {
         topics: Vec<TopicFilter>,
         start: Start,
     ) -> Result<Self, SubscribeError> {
+        let is_new = start == Start::Now;
+        let open_in = |session| {
+            Box::pin(Self::open_in(
+                session,
+                Arc::clone(&connector),
+                tenant,
+                token.clone(),
+                topics.clone(),
+                start.clone(),
+            ))
+        };
         let session = connector.connect().await?;
+        let daemon = session.daemon();
+        let first = open_in(session).await?;
+        if !is_new || first.position().counts.is_some() {
+            return Ok(first);
+        }
+        let elsewhere = async { open_in(connector.connect_to_another(daemon).await?).await.ok() };
+        match timeout(timeouts::STARTED_DAEMON, Box::pin(elsewhere)).await {
+            Ok(Some(other)) if other.position().counts.is_some() => Ok(other),
+            _ => Ok(first),
+        }
+    }
+
+    async fn open_in(
+        session: AnySession,
+        connector: Arc<Connector>,
+        tenant: TenantId,
+        token: Token,
+        topics: Vec<TopicFilter>,
+        start: Start,
+    ) -> Result<Self, SubscribeError> {
         let mut clock = ElapsedClock::new(connector.clock);
         let time = clock.time();
         let mut driver = Self {

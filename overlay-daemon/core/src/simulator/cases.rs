@@ -202,7 +202,8 @@ fn resuming_at_the_first_position_brings_no_history() {
     }
     let coverage = world.finish();
     assert_eq!(coverage.history, 10);
-    assert_got(&mut world, late, 2);
+    // They have stayed with the starting daemon, so their first positions are only times, which resume with a gap.
+    assert_got_with_gap(&mut world, late, 2);
 }
 
 #[test]

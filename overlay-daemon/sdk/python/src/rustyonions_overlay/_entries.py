@@ -29,7 +29,6 @@ class Entries(Follower, Generic[V]):
     """Follows the topic of a store."""
 
     def __init__(self, sidecar: Sidecar, topic: str, max_entries: int, ttl: float, *, require_relay: bool) -> None:
-        super().__init__(sidecar, [topic])
         self.topic = topic
         self._position = ""
         # A test has no relay, and invalidates for itself.
@@ -38,6 +37,8 @@ class Entries(Follower, Generic[V]):
         self._vouched_until = -math.inf if self._needs_heartbeats else math.inf
         self.store = Store[V](max_entries, ttl, lambda: self.current)
         self._count_hit = self.store.hits.increment
+        # From here on, the other caches of its client can find it.
+        super().__init__(sidecar, [topic])
 
     @property
     def current(self) -> bool:

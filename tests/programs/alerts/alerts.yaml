@@ -366,7 +366,7 @@ tests:
     input_series:
       # The first end is seven days and 20 minutes away, until the value is set again after 40 minutes.
       - series: overlay_values_default_expiry_seconds{namespace="shop",overlay_rustyonions_io_name="mesh",pod="mesh-0"}
-        values: 606000+0x40 2594400+0x20
+        values: 606000+0x40 2594400+0x10 606000+0x9 stale
       - series: overlay_values_default_expiry_seconds{namespace="shop",overlay_rustyonions_io_name="mesh",pod="loading"}
         values: 0+0x60
       - series: overlay_values_default_expiry_seconds{namespace="shop",overlay_rustyonions_io_name="without-such-values"}
@@ -377,6 +377,8 @@ tests:
         exp_samples: [] # well
       - { expr: *ValuesExpiring, eval_time: 35m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *ValuesExpiring, eval_time: 45m, exp_samples: [] } # set again
+      - { expr: *ValuesExpiring, eval_time: 60m, exp_samples: [{ value: 1 }] } # another value
+      - { expr: *ValuesExpiring, eval_time: 70m, exp_samples: [] } # gone
   - name: OverlayConfigMapNotWritten
     interval: 1m
     input_series:

@@ -121,8 +121,9 @@ impl Requests {
     pub(super) fn admit(&self, request: &Request) -> Result<AdmittedRequest<'_>, Problem> {
         let budget = &self.budget;
         let body_bytes = request.body().size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
-        let is_small = body_bytes.is_some_and(|bytes| bytes <= SMALL_BODY_BYTES);
-        let bytes = REQUEST_BYTES + body_bytes.filter(|_| is_small).unwrap_or(WAITING_BODY_BYTES);
+        let small_body_bytes = body_bytes.filter(|bytes| *bytes <= SMALL_BODY_BYTES);
+        let is_small = small_body_bytes.is_some();
+        let bytes = REQUEST_BYTES + small_body_bytes.unwrap_or(WAITING_BODY_BYTES);
         let fits = if is_small {
             budget.fits(Priority::Brief, bytes)
         } else {

@@ -115,8 +115,10 @@ impl ValueReport {
     pub(super) fn expires_soon(&self, now: Timestamp) -> Option<Timestamp> {
         let stats =
             ValueStats { default_expiry_ms: self.default_expiry.saturating_mul(1_000), ..ValueStats::default() };
-        let is_soon = stats.has_expiring_values(now.as_millisecond().try_into().ok()?);
-        Timestamp::from_second(self.default_expiry.try_into().ok()?).ok().filter(|_| is_soon)
+        if !stats.has_expiring_values(now.as_millisecond().try_into().ok()?) {
+            return None;
+        }
+        Timestamp::from_second(self.default_expiry.try_into().ok()?).ok()
     }
 
     /// Whether a new key can be refused for lack of capacity. `sources` is the number of sources in the spec.

@@ -112,7 +112,7 @@ impl SessionMemory {
         let budget = &self.budget;
         let large_bytes = self.sixteenth().saturating_sub(1 << 20).clamp(SMALL_SOCKET_BYTES, LARGE_SOCKET_BYTES);
         let may_grow = budget.buffer_allowance() >= large_bytes.cast_signed();
-        let large = Arc::clone(large_sockets).try_acquire_owned().ok().filter(|_| may_grow);
+        let large = if may_grow { Arc::clone(large_sockets).try_acquire_owned().ok() } else { None };
         let bytes = if large.is_some() { large_bytes } else { SMALL_SOCKET_BYTES };
         // A size that a program asks for is capped by net.core.rmem_max, which is often too low for a long link.
         let is_left_to_kernel = budget.limit().is_none() || self.max_tuned_bytes.is_some_and(|max| max <= bytes);

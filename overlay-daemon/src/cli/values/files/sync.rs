@@ -34,7 +34,10 @@ pub(super) async fn run(args: SyncArgs) -> Result<(), CliError> {
 /// Without quotes, a shell turns `flags/*` into the path of the folder's only file. Its key would become an archive.
 fn check_expanded_prefix(args: &SyncArgs) -> Result<(), CliError> {
     let key = Path::new(args.keys.as_str());
-    let Some(folder) = key.parent().filter(|_| args.path.is_dir() && key.is_file()) else { return Ok(()) };
+    if !args.path.is_dir() || !key.is_file() {
+        return Ok(());
+    }
+    let Some(folder) = key.parent() else { return Ok(()) };
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let matches = entries.filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")).count();
     if matches != 1 {
@@ -90,7 +93,9 @@ fn source(args: &SyncArgs, values: Values) -> Source {
 fn input(args: &SyncArgs) -> PathInput {
     let mut writer_timeout = args.writer_timeout.unwrap_or(DEFAULT_WRITER_TIMEOUT);
     // A watch renews its values between two waits, and they must not expire during one.
-    if let Some(ttl) = args.ttl.filter(|_| args.watch) {
+    if args.watch
+        && let Some(ttl) = args.ttl
+    {
         writer_timeout = writer_timeout.min(ttl / 4);
     }
     let options = PathOptions {

@@ -7,9 +7,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use rustix::io::ioctl_fionread;
 use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -47,26 +48,38 @@ impl IdleConnections {
         let mut first_byte = [0];
         let eviction = async {
             match head_since {
-                Some(since) => self.await_early_eviction(since).await,
-                None => self.await_eviction().await,
+                Some(since) => self.await_early_turn(since).await,
+                None => self.await_turn().await,
             }
         };
         tokio::select! {
             biased;
             _ = stream.peek(&mut first_byte) => true,
             () = cancel.cancelled() => false,
-            () = eviction => false,
+            Some(permit) = eviction => {
+                // After the process has had to wait for a processor, tokio may know of its timers before its sockets.
+                let has_bytes = ioctl_fionread(stream).is_ok_and(|bytes| bytes > 0);
+                if !has_bytes {
+                    permit.forget();
+                }
+                has_bytes
+            }
         }
     }
 
     /// Waits until a connection is evicted early. It has been stuck in its head, or had its last answer, `since` this time.
     pub(super) async fn await_early_eviction(&self, since: Instant) {
+        if let Some(permit) = self.await_early_turn(since).await {
+            permit.forget();
+        }
+    }
+
+    /// Waits for a permit. If that is dropped, it goes to the next connection.
+    async fn await_early_turn(&self, since: Instant) -> Option<SemaphorePermit<'_>> {
         sleep_until(since + MIN_IDLE).await;
         let _counted = Counted(&self.early_count);
         self.early_count.fetch_add(1, Ordering::Relaxed);
-        if let Ok(permit) = self.early_evictions.acquire().await {
-            permit.forget();
-        }
+        self.early_evictions.acquire().await.ok()
     }
 
     /// Closes one of the connections that are evicted early, if there is one.
@@ -74,7 +87,7 @@ impl IdleConnections {
         drop(Eviction::offer(&self.early_evictions));
     }
 
-    async fn await_eviction(&self) {
+    async fn await_turn(&self) -> Option<SemaphorePermit<'_>> {
         sleep(MIN_IDLE).await;
         let _counted = Counted(&self.count);
         // The process needs descriptors for its own connections and files too, and can't make room for those.
@@ -82,9 +95,7 @@ impl IdleConnections {
         if self.count.fetch_add(1, Ordering::Relaxed) >= descriptors / 2 {
             drop(Eviction::offer(&self.evictions));
         }
-        if let Ok(permit) = self.evictions.acquire().await {
-            permit.forget();
-        }
+        self.evictions.acquire().await.ok()
     }
 
     /// Waits until one of the `connections` has ended. Meanwhile, one without a request is closed.
@@ -117,5 +128,37 @@ struct Counted<'a>(&'a AtomicU64);
 impl Drop for Counted<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+
+    use rustix::event::{PollFd, PollFlags, poll};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_whose_request_has_arrived_unnoticed_is_not_evicted() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        let idle = IdleConnections::new();
+        let cancel = CancellationToken::new();
+        let mut waiting = pin!(idle.await_bytes(&stream, None, &cancel));
+        let mut cx = Context::from_waker(Waker::noop());
+        assert!(waiting.as_mut().poll(&mut cx).is_pending());
+        sleep(2 * MIN_IDLE).await;
+
+        // The runtime gets no turn from here on.
+        client.write_all(b"GET").unwrap();
+        poll(&mut [PollFd::new(&stream, PollFlags::IN)], None).unwrap();
+        let _eviction = Eviction::offer(&idle.evictions);
+        assert_eq!(waiting.poll(&mut cx), Poll::Ready(true));
+        assert_eq!(idle.evictions.available_permits(), 1, "another connection must make way");
     }
 }

@@ -103,12 +103,13 @@ impl RetryPolicy {
         if failed_at >= deadline {
             return Err(error);
         }
-        self.needs_new_session = throttling(&error).is_none();
+        let short_wait = throttling(&error).and_then(|rejection| rejection.retry_after);
+        self.needs_new_session = short_wait.is_none();
+        if let Some(wait) = short_wait {
+            return Ok(self.backoff.next_delay().max(wait));
+        }
         match &error {
             ObjectError::Unavailable(_) => {}
-            ObjectError::Rejected(Rejection { retry_after: Some(wait), .. }) if *wait < LONG_WAIT => {
-                return Ok(self.backoff.next_delay().max(*wait));
-            }
             ObjectError::Rejected(Rejection { retry_after: Some(_), .. }) if self.other_daemons_left > 0 => {
                 self.other_daemons_left -= 1;
             }

@@ -28,8 +28,17 @@ pub(crate) struct ReceiveBuffers {
 pub(crate) struct ReceiveBuffer {
     /// The size to set. None leaves it to the kernel.
     pub(crate) size: Option<usize>,
+    /// What the kernel may hold in it.
+    pub(crate) bytes: usize,
     _large: Option<OwnedSemaphorePermit>,
-    _memory: CountedBytes,
+    memory: CountedBytes,
+}
+
+impl ReceiveBuffer {
+    /// Counts it from now on.
+    pub(crate) fn count(&mut self) {
+        self.memory.set(self.bytes);
+    }
 }
 
 impl ReceiveBuffers {
@@ -41,8 +50,15 @@ impl ReceiveBuffers {
         Self { budget, large: Arc::new(Semaphore::new(large_buffers)), max_tuned_bytes }
     }
 
-    /// Counts the buffer of a session that was admitted with [`SMALL_BYTES`]. It is larger only if memory is plentiful.
+    /// Counts the buffer of a session that was admitted with [`SMALL_BYTES`].
     pub(crate) fn lend(&self) -> ReceiveBuffer {
+        let mut buffer = self.choose();
+        buffer.count();
+        buffer
+    }
+
+    /// A buffer that is not counted yet. It is larger than [`SMALL_BYTES`] only if memory is plentiful.
+    pub(crate) fn choose(&self) -> ReceiveBuffer {
         let budget = &self.budget;
         let share = usize::try_from(budget.limit().unwrap_or(0) / 16).unwrap_or(usize::MAX);
         let large_bytes = share.saturating_sub(1 << 20).clamp(SMALL_BYTES, MAX_LARGE_BYTES);
@@ -51,7 +67,7 @@ impl ReceiveBuffers {
         let bytes = if large.is_some() { large_bytes } else { SMALL_BYTES };
         // A size that a program asks for is capped by net.core.rmem_max, which is often too low for a long link.
         let is_left_to_kernel = budget.limit().is_none() || self.max_tuned_bytes.is_some_and(|max| max <= bytes);
-        ReceiveBuffer { size: (!is_left_to_kernel).then_some(bytes), _large: large, _memory: budget.count(bytes) }
+        ReceiveBuffer { size: (!is_left_to_kernel).then_some(bytes), bytes, _large: large, memory: budget.count(0) }
     }
 }
 

@@ -60,11 +60,15 @@ async fn connect(sidecar: &Sidecar) -> Result<Tunnel, Problem> {
         permit.map_err(|_| Problem::unavailable(format!("the sidecar passes on at most {MAX_SESSIONS} sessions")))?;
     let own_bytes = SESSION_BYTES + Tunnel::BYTES;
     let mut counted = memory::evict_and_admit(&sidecar.budget, Priority::Lasting, own_bytes + SMALL_BYTES)?;
-    counted.set(own_bytes);
-    let buffer = sidecar.tunnels.buffers.lend();
+    // In an outage, those that dial must not fill the budget with buffers that they never get.
+    counted.set(SESSION_BYTES);
+    let mut buffer = sidecar.tunnels.buffers.choose();
     let connected = timeout(CONNECT_TIMEOUT, sidecar.client.open_connection(buffer.size)).await;
     let connected = connected.map_err(|_| Problem::unavailable("no daemon answers the sidecar"))?;
     let connection =
         connected.map_err(|error| Problem::unavailable(format!("the sidecar reaches no daemon: {error}")))?;
+    memory::check(&sidecar.budget, Priority::Lasting, Tunnel::BYTES + buffer.bytes)?;
+    counted.set(own_bytes);
+    buffer.count();
     Ok(Tunnel::new(sidecar.metrics.sessions().observe(connection), (permit, counted, buffer)))
 }

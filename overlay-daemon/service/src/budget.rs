@@ -1,14 +1,14 @@
 //! One budget for everything in a process that grows with its clients or their data.
 //!
-//! Whoever holds memory counts it, for as long as it does. The count reacts at once, but will always miss something. So the
-//! budget also measures the process, and adds what it finds beyond the count. As that sum rises, the process gives up one
-//! thing after another:
+//! Whoever holds memory counts it, for as long as it does. That count is the bound. As a last defence against what nobody
+//! counts, the budget also measures the process, and adds what it finds beyond the count. As that sum rises, the process
+//! gives up one thing after another:
 //!
-//! | Sum | What happens |
+//! | When | What happens |
 //! | --- | --- |
-//! | above 3/4 of the limit | Buffers that only make it faster stop growing: see [`Budget::buffer_allowance`] and [`Budget::is_congested`]. |
-//! | near the limit | New work is refused, in the order of its [`Priority`]. Some work first evicts caches, if that makes it fit. |
-//! | above the limit | Admitted work has grown, or the limit was lowered. Connections whose clients don't read are closed. |
+//! | The sum is above 3/4 of the limit. | Buffers that only make it faster stop growing: see [`Budget::buffer_allowance`] and [`Budget::is_congested`]. |
+//! | The sum is near the limit. | New work is refused, in the order of its [`Priority`]. Some work first evicts caches, if that makes it fit. |
+//! | The count has an [excess](Budget::excess). | Admitted work has grown, or the limit was lowered. Caches are evicted, and connections whose clients don't read are closed. |
 
 mod cgroup;
 mod gauge;
@@ -16,12 +16,12 @@ mod stalls;
 mod tally;
 
 use std::fmt;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 pub use gauge::{Allocator, STEP_BYTES};
-use gauge::{Gauge, Measurement, SPARE_BYTES, budget_in};
+use gauge::{Count, Gauge, SPARE_BYTES, budget_in};
 use overlay_sync::{ByteCounter, CountedBytes};
 pub(crate) use stalls::Stall;
 use stalls::Stalls;
@@ -72,8 +72,8 @@ pub trait Caches: Send + Sync {
     /// Frees about `bytes`, as far as it can.
     fn evict(&self, bytes: u64);
 
-    /// Frees what has become useless.
-    fn evict_expired(&self) {}
+    /// Frees what costs next to nothing to lose, such as expired entries. Any work may ask for that.
+    fn evict_expendable(&self) {}
 
     /// Adapts the caches to new limits.
     fn handle_limits(&self, _limits: Option<Limits>) {}
@@ -100,15 +100,14 @@ pub struct Limits {
 /// The bytes that a process holds, and their limit.
 pub struct Budget {
     counter: ByteCounter,
-    /// The part of the counter that belongs to no admitted work.
-    unadmitted: ByteCounter,
+    /// The part of the counter that the buffers of clients' sockets may take.
+    socket_buffers: ByteCounter,
     limit: AtomicU64,
     process_limit: AtomicU64,
     /// None if the limit is fixed, and nothing is measured.
     measuring: Option<Mutex<Measuring>>,
-    /// The two parts of the last [`Measurement`].
+    /// What the last measurement has found beyond the count.
     uncounted: AtomicU64,
-    settled: AtomicI64,
     caches: Box<dyn Caches>,
     stalls: Stalls,
     refusals: Tally,
@@ -133,12 +132,11 @@ impl Budget {
     pub fn fixed(counter: ByteCounter, limit: u64, caches: impl Caches + 'static) -> Self {
         Self {
             counter,
-            unadmitted: ByteCounter::default(),
+            socket_buffers: ByteCounter::default(),
             limit: AtomicU64::new(limit),
             process_limit: AtomicU64::new(NO_LIMIT),
             measuring: None,
             uncounted: AtomicU64::new(0),
-            settled: AtomicI64::new(0),
             caches: Box::new(caches),
             stalls: Stalls::default(),
             refusals: Tally::default(),
@@ -169,14 +167,14 @@ impl Budget {
         if process_limit != self.process_limit() {
             self.handle_process_limit(process_limit);
         }
-        let measurement = match self.limit() {
-            Some(limit) => measuring.gauge.measure(self.counted(), limit, now),
-            None => Some(Measurement { uncounted: 0, settled: 0 }),
+        let count = Count { total: self.counted(), socket_buffers: self.socket_buffers.total() };
+        let uncounted = match self.limit() {
+            Some(limit) => measuring.gauge.measure(count, limit, now),
+            None => Some(0),
         };
-        if let Some(Measurement { uncounted, settled }) = measurement {
+        if let Some(uncounted) = uncounted {
             measuring.uncounted.set(usize::try_from(uncounted).unwrap_or(usize::MAX));
             self.uncounted.store(uncounted, Ordering::Relaxed);
-            self.settled.store(settled, Ordering::Relaxed);
         }
     }
 
@@ -231,11 +229,9 @@ impl Budget {
         self.counter.count(bytes)
     }
 
-    /// Notes that some counted bytes belong to no lasting work, such as those of an upload that waits or was refused. They keep
-    /// new work out, but are no reason to evict a cache or to end an open response.
-    #[must_use]
-    pub fn mark_unadmitted(&self, bytes: usize) -> CountedBytes {
-        self.unadmitted.count(bytes)
+    /// Notes that some counted bytes are for the buffers of a socket. The measurement takes those for full.
+    pub(crate) fn mark_socket_buffers(&self, bytes: usize) -> CountedBytes {
+        self.socket_buffers.count(bytes)
     }
 
     /// Whether `bytes` more fit, or would after [`Self::evict_to_fit`].
@@ -246,12 +242,12 @@ impl Budget {
         missing == 0 || self.caches.evictable_bytes(missing) >= missing
     }
 
-    /// Whether `bytes` more fit beside the caches. It frees only what has become useless.
+    /// Whether `bytes` more fit beside the caches. It frees only what is expendable.
     #[must_use]
     pub fn fits(&self, priority: Priority, bytes: usize) -> bool {
         self.refresh();
         if self.shortfall(priority, bytes) > 0 {
-            self.caches.evict_expired();
+            self.caches.evict_expendable();
         }
         self.shortfall(priority, bytes) == 0
     }
@@ -287,31 +283,19 @@ impl Budget {
     /// By how many bytes the process must shrink, beyond what the caches could free.
     #[must_use]
     pub fn overdraft(&self) -> u64 {
-        match self.dangerous_excess() {
+        match self.excess() {
             0 => 0,
             excess => excess.saturating_sub(self.caches.evictable_bytes(excess)),
         }
     }
 
-    /// By how many bytes admitted work and the caches exceed the limit. It calls no cache, so a locked cache may ask.
+    /// By how many bytes the count exceeds the limit and the part of the margin that no step needs. New work never causes
+    /// that, even on the spare connections. It calls no cache, so a locked cache may ask.
     #[must_use]
     pub fn excess(&self) -> u64 {
-        self.excess_without(self.unadmitted.total())
-    }
-
-    /// Like [`Self::excess`], but the kernel doesn't care who was admitted. So unadmitted work may use only the part of the
-    /// margin that no step needs.
-    fn dangerous_excess(&self) -> u64 {
-        let free_margin = (self.limit().unwrap_or(0) / 32).max(SPARE_BYTES);
-        self.excess_without(self.unadmitted.total().min(free_margin))
-    }
-
-    /// By how many bytes the count or the measurement, whichever is higher, exceeds the limit without `excused` bytes.
-    fn excess_without(&self, excused: u64) -> u64 {
         let Some(limit) = self.limit() else { return 0 };
-        let beyond_count = self.settled.load(Ordering::Relaxed).max(0);
-        let used = self.counted().saturating_add_signed(beyond_count);
-        used.saturating_sub(excused).saturating_sub(limit)
+        let free_margin = (limit / 32).max(SPARE_BYTES);
+        self.counted().saturating_sub(limit + free_margin)
     }
 
     /// By how many bytes the buffers that only make the process faster may grow. If it is negative, they should shrink.
@@ -339,15 +323,14 @@ impl Budget {
         if self.stalls.len() > 0 {
             self.refresh();
         }
-        if self.dangerous_excess() == 0 {
+        if self.excess() == 0 {
             return;
         }
-        self.caches.evict_expired();
-        // Uploads pile up when an outage begins, and the caches may then be impossible to fill again.
+        self.caches.evict_expendable();
         if let excess @ 1.. = self.excess() {
             self.caches.evict(excess);
         }
-        self.count_disconnects(self.stalls.evict(self.dangerous_excess().div_ceil(STALL_BYTES)));
+        self.count_disconnects(self.stalls.evict(self.excess().div_ceil(STALL_BYTES)));
     }
 
     /// Gets back within the limit before admitted work grows by another step, as far as evictions can do that.

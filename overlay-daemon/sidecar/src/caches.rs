@@ -36,7 +36,7 @@ impl Caches {
     }
 }
 
-/// Counts the copied values in the budget. Refused work keeps new work out, but doesn't keep a watch from growing.
+/// Counts the copied values in the budget.
 pub(super) fn count_values(values: &Values, budget: &Arc<Budget>) {
     // The budget's caches hold the values, so a strong reference would be a cycle.
     let weak = Arc::downgrade(budget);
@@ -62,7 +62,7 @@ impl budget::Caches for Caches {
         self.values.evict_reads(self.counter.total().saturating_sub(target));
     }
 
-    fn evict_expired(&self) {
+    fn evict_expendable(&self) {
         self.idempotency.forget_expired(Instant::now());
         self.client.close_spare_sessions();
     }

@@ -105,8 +105,6 @@ pub(super) struct Requests {
 #[derive(Debug)]
 pub(super) struct AdmittedRequest<'a> {
     _memory: CountedBytes,
-    /// A request is new work until it has its answer, so it is no reason to evict a copy or to end a response.
-    _unadmitted: CountedBytes,
     _upload: Option<CountedBytes>,
     /// A request beyond the budget has a permit.
     _reserved: Option<SemaphorePermit<'a>>,
@@ -146,12 +144,7 @@ impl Requests {
             reserved = Some(permit);
         }
         let upload = (!is_small).then(|| self.uploads.count(SERVED_BYTES + bytes));
-        Ok(AdmittedRequest {
-            _memory: budget.count(bytes),
-            _unadmitted: budget.mark_unadmitted(bytes),
-            _upload: upload,
-            _reserved: reserved,
-        })
+        Ok(AdmittedRequest { _memory: budget.count(bytes), _upload: upload, _reserved: reserved })
     }
 }
 

@@ -25,8 +25,6 @@ const LIMIT_INTERVAL: Duration = Duration::from_millis(250);
 /// The next measurement is due before memory that grows this fast could use up the budget.
 const MAX_GROWTH_PER_MS: u64 = 2 << 20;
 const MIN_INTERVAL: Duration = Duration::from_millis(2);
-/// The allocator returns free memory to the kernel within this time.
-const RETURN_TIME: Duration = Duration::from_secs(6);
 
 /// What becomes of the memory that the process frees.
 #[derive(Clone, Copy, Debug)]
@@ -48,14 +46,12 @@ pub(super) fn budget_in(memory_limit: u64) -> u64 {
     (memory_limit - margin).saturating_sub(PROCESS_BYTES).max(memory_limit / 2)
 }
 
-/// What a measurement has found.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Measurement {
-    /// What the process takes beyond its count. The budget has left out [`PROCESS_BYTES`] already, so this does too.
-    pub(super) uncounted: u64,
-    /// The same without what the count has given up lately, which the allocator may not have returned yet. It is negative
-    /// if the process takes less than it counts.
-    pub(super) settled: i64,
+/// What the process has counted.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Count {
+    pub(super) total: u64,
+    /// The part of it that the buffers of clients' sockets may take.
+    pub(super) socket_buffers: u64,
 }
 
 /// Finds the limit, and measures the process.
@@ -102,12 +98,12 @@ impl Gauge {
         self.limit
     }
 
-    /// Measures the process, if that is due. It has `counted` bytes of its `budget`.
-    pub(super) fn measure(&mut self, counted: u64, budget: u64, now: Instant) -> Option<Measurement> {
-        if !self.schedule.is_due(counted, now) {
+    /// Returns what the process takes beyond its count, if a measurement is due.
+    pub(super) fn measure(&mut self, count: Count, budget: u64, now: Instant) -> Option<u64> {
+        if !self.schedule.is_due(count.total, now) {
             return None;
         }
-        let Ok(taken) = self.taken_bytes(counted) else {
+        let Ok(taken) = self.taken_bytes(count) else {
             self.schedule.postpone(now);
             return None;
         };
@@ -117,10 +113,13 @@ impl Gauge {
         {
             self.is_allocator_started = start();
         }
-        Some(self.schedule.handle_measured(taken.saturating_sub(PROCESS_BYTES), counted, budget, now))
+        // The budget has left these out already.
+        let taken = taken.saturating_sub(PROCESS_BYTES);
+        self.schedule.handle_measured(taken, count.total, budget, now);
+        Some(taken.saturating_sub(count.total))
     }
 
-    fn taken_bytes(&self, counted: u64) -> io::Result<u64> {
+    fn taken_bytes(&self, count: Count) -> io::Result<u64> {
         let heap = match self.allocator {
             Allocator::Keeping => 0,
             Allocator::Returning { .. } => anonymous_bytes()?,
@@ -131,7 +130,10 @@ impl Gauge {
         };
         // The kernel's objects include caches of file names, which it frees only when the cgroup is full. The objects of our
         // sockets take less than the count, so the count caps what those caches can add.
-        Ok(heap + kernel.sockets + kernel.objects.min(counted))
+        let objects = kernel.objects.min(count.total);
+        // Clients may fill their sockets at any moment, and the kernel can't use the free memory that the allocator still holds.
+        let sockets = kernel.sockets.max(count.socket_buffers);
+        Ok(heap + objects + sockets)
     }
 }
 
@@ -143,22 +145,18 @@ fn anonymous_bytes() -> io::Result<u64> {
     Ok(kib.unwrap_or(0) << 10)
 }
 
-/// Decides when to measure, and what a measurement means.
+/// Decides when to measure.
 #[derive(Debug)]
 struct Schedule {
     due_at: Instant,
     /// Counted work may reuse free memory that the last measurement has taken for uncounted. So the next one is also due
     /// when the count exceeds this.
     due_above: u64,
-    /// The highest counts of this period and of the last one. A period lasts at least [`RETURN_TIME`].
-    peak: u64,
-    previous_peak: u64,
-    period_start: Instant,
 }
 
 impl Schedule {
     fn new(now: Instant) -> Self {
-        Self { due_at: now, due_above: 0, peak: 0, previous_peak: 0, period_start: now }
+        Self { due_at: now, due_above: 0 }
     }
 
     fn is_due(&self, counted: u64, now: Instant) -> bool {
@@ -170,20 +168,10 @@ impl Schedule {
         self.due_above = u64::MAX;
     }
 
-    fn handle_measured(&mut self, taken: u64, counted: u64, budget: u64, now: Instant) -> Measurement {
+    fn handle_measured(&mut self, taken: u64, counted: u64, budget: u64, now: Instant) {
         let free = budget.saturating_sub(taken.max(counted));
         self.due_at = now + Duration::from_millis(free / MAX_GROWTH_PER_MS).clamp(MIN_INTERVAL, LIMIT_INTERVAL);
         self.due_above = counted + (free / 4).max(budget / 128);
-        if now >= self.period_start + RETURN_TIME {
-            self.previous_peak = std::mem::take(&mut self.peak);
-            self.period_start = now;
-        }
-        self.peak = self.peak.max(counted);
-        let recent_peak = self.peak.max(self.previous_peak);
-        Measurement {
-            uncounted: taken.saturating_sub(counted),
-            settled: taken.cast_signed() - recent_peak.cast_signed(),
-        }
     }
 }
 
@@ -211,14 +199,12 @@ mod tests {
     }
 
     #[test]
-    fn memory_that_was_just_freed_is_not_settled() {
-        let start = Instant::now();
-        let mut schedule = Schedule::new(start);
-        for (seconds, taken, counted, uncounted, settled) in
-            [(0, 50, 60, 0, -10), (1, 100, 90, 10, 10), (6, 100, 20, 80, 10), (12, 100, 20, 80, 80)]
-        {
-            let measurement = schedule.handle_measured(taken, counted, 128, start + Duration::from_secs(seconds));
-            assert_eq!(measurement, Measurement { uncounted, settled });
-        }
+    fn empty_socket_buffers_are_no_room_for_the_heap() {
+        let now = Instant::now();
+        let mut gauge = Gauge::new(None, Allocator::Returning { start: || true }, now);
+        // The heap of this process stands for memory that was freed, and that nobody counts any more.
+        let _heap = std::hint::black_box(vec![1_u8; 16 << 20]);
+        let count = Count { total: 1_024 * MIB, socket_buffers: 1_024 * MIB };
+        assert!(gauge.measure(count, 2_048 * MIB, now).unwrap() >= 16 * MIB - PROCESS_BYTES);
     }
 }

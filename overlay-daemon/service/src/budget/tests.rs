@@ -68,30 +68,28 @@ fn congestion_needs_both_many_stalls_and_little_memory() {
 }
 
 #[test]
-fn only_an_overdraft_closes_connections_and_the_longest_stalled_go_first() {
+fn only_an_excess_closes_connections_and_the_longest_stalled_go_first() {
     let budget = budget();
     let stalls = [(); 4].map(|()| budget.begin_stall());
     let evicted = || {
         budget.evict_excess();
         stalls.each_ref().map(|stall| stall.is_evicted(Waker::noop()))
     };
-    let mut used = budget.count(32 * MIB);
+    let tolerated = 32 * MIB + usize::try_from(SPARE_BYTES).unwrap();
+    let mut used = budget.count(tolerated);
     assert_eq!(evicted(), [false; 4]);
-    used.set(32 * MIB + 100_000);
+    used.set(tolerated + 100_000);
     assert_eq!(evicted(), [true, true, false, false]);
     assert_eq!(evicted(), [true, true, false, false], "those two have yet to free their memory");
     assert_eq!(budget.disconnects(), 2);
 }
 
 #[test]
-fn unadmitted_work_may_use_a_part_of_the_margin_by_the_count_and_by_the_measurement() {
-    for (counted_mib, measured_mib, disconnects) in [(33, 20, 0), (30, 33, 0), (34, 20, 1), (30, 34, 1)] {
-        let budget = budget();
-        let _stall = budget.begin_stall();
-        let _used = budget.count(counted_mib * MIB);
-        let _waiting_uploads = budget.mark_unadmitted(20 * MIB);
-        budget.settled.store((measured_mib - counted_mib as i64) << 20, Ordering::Relaxed);
-        budget.evict_excess();
-        assert_eq!(budget.disconnects(), disconnects, "{counted_mib} MiB counted, {measured_mib} MiB measured");
-    }
+fn what_only_the_measurement_has_found_keeps_new_work_out_and_closes_nothing() {
+    let budget = budget();
+    let _stall = budget.begin_stall();
+    let _uncounted = budget.count(40 * MIB);
+    budget.uncounted.store(40 << 20, Ordering::Relaxed);
+    budget.evict_excess();
+    assert_eq!((budget.fits(Priority::Brief, 0), budget.disconnects()), (false, 0));
 }

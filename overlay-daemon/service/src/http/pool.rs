@@ -17,9 +17,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::budget::{Budget, Priority};
 
-/// The most that the kernel holds of what a client has sent, unless its connection has large buffers. With less, Linux
-/// would not widen the window of a connection that gets those.
-pub const RECEIVE_BUFFER_BYTES: usize = 10 << 10;
+/// The receive buffer of a connection without large buffers. With less, Linux would not widen the window of one that gets
+/// those.
+pub(super) const SMALL_BUFFER_BYTES: usize = 10 << 10;
+/// What the kernel charges for that buffer once it is full, which is whole pages.
+pub const RECEIVE_BUFFER_BYTES: usize = SMALL_BUFFER_BYTES.next_multiple_of(4 << 10);
 /// The send buffer, where `TCP_NOTSENT_LOWAT` doesn't keep it empty.
 pub(super) const SEND_BUFFER_BYTES: usize = 16 << 10;
 /// The size of a large buffer in the kernel. It is Linux's default for a new socket.
@@ -28,11 +30,13 @@ pub(super) const LARGE_BUFFER_BYTES: usize = 128 << 10;
 pub(super) const HYPER_BUFFER_BYTES: usize = 8 << 10;
 /// What a socket takes in the kernel without its buffers, and the task of an idle connection in the process.
 pub(super) const SOCKET_BYTES: usize = 6 << 10;
-/// What a connection takes while it is served. Its request counts for the receive buffer.
-pub const SERVED_BYTES: usize = SOCKET_BYTES + 2 * HYPER_BUFFER_BYTES;
+/// What a connection takes once it has a request. If that has a body, it counts for the receive buffer.
+pub const SERVED_BYTES: usize = SOCKET_BYTES + SERVER_BYTES;
 /// So many spares exist of each kind. Routes may let only some of them wait.
 pub const SPARES: usize = 40;
 
+/// The two buffers of hyper.
+const SERVER_BYTES: usize = 2 * HYPER_BUFFER_BYTES;
 const IDLE_BYTES: usize = SOCKET_BYTES + RECEIVE_BUFFER_BYTES;
 /// A large receive buffer, and twice hyper's read buffer at its largest: a part of it is still in the request's body.
 const LARGE_BYTES: usize = 2 * LARGE_BUFFER_BYTES;
@@ -74,9 +78,9 @@ impl Pool {
         self.sockets.load(Ordering::Relaxed)
     }
 
-    /// With so many connections, idle ones leave a quarter of the budget for work.
+    /// With so many connections, idle ones leave a fifth of the budget for work.
     pub(super) fn max_connections(&self) -> usize {
-        let bytes = self.budget.limit().and_then(|limit| usize::try_from(limit / 4 * 3).ok()).unwrap_or(usize::MAX);
+        let bytes = self.budget.limit().and_then(|limit| usize::try_from(limit / 5 * 4).ok()).unwrap_or(usize::MAX);
         bytes / (IDLE_BYTES + self.send_buffer_bytes(SEND_BUFFER_BYTES))
     }
 
@@ -88,8 +92,9 @@ impl Pool {
         let mut account = Account {
             pool: Arc::clone(self),
             memory: self.budget.count(0),
-            unadmitted: self.budget.mark_unadmitted(0),
+            socket_buffers: self.budget.mark_socket_buffers(0),
             is_served: false,
+            has_request: false,
             head_bytes: 0,
             unfinished_head: self.unfinished_heads.count(0),
             large_buffers: None,
@@ -123,9 +128,11 @@ impl Pool {
 pub(super) struct Account {
     pub(super) pool: Arc<Pool>,
     memory: CountedBytes,
-    /// All of `memory` while the connection is not served, and otherwise its loans for a head and a body.
-    unadmitted: CountedBytes,
+    /// The part of `memory` that is for the kernel's buffers.
+    socket_buffers: CountedBytes,
     is_served: bool,
+    /// Whether a head is complete, and no other has begun. The client then waits, or sends a body that its request counts.
+    has_request: bool,
     /// What its longest head since the last pause takes.
     head_bytes: usize,
     unfinished_head: CountedBytes,
@@ -139,7 +146,7 @@ pub(super) struct Account {
 impl Account {
     /// Waits until the connection may be served.
     pub(super) async fn borrow_buffers(&mut self) {
-        if !self.pool.budget.fits(Priority::Brief, SERVED_BYTES - IDLE_BYTES) {
+        if !self.pool.budget.fits(Priority::Brief, SERVER_BYTES) {
             self.spare_buffers = Arc::clone(&self.pool.spare_buffers).acquire_owned().await.ok();
         }
         self.is_served = true;
@@ -149,6 +156,7 @@ impl Account {
     /// Notes that hyper's buffers have been freed.
     pub(super) fn return_buffers(&mut self) {
         self.is_served = false;
+        self.has_request = false;
         self.spare_buffers = None;
         self.head_bytes = 0;
         self.unfinished_head.set(0);
@@ -176,6 +184,10 @@ impl Account {
 
     /// Whether it may hold `length` bytes of an unfinished head. Otherwise that counts as a refusal.
     pub(super) fn borrow_head(&mut self, length: usize) -> bool {
+        if self.has_request {
+            self.has_request = false;
+            self.count();
+        }
         let free_bytes = match (self.is_served, self.has_large_buffers()) {
             (true, true) => LARGE_BUFFER_BYTES,
             (true, false) => HYPER_BUFFER_BYTES,
@@ -197,7 +209,9 @@ impl Account {
 
     /// Notes that a head is complete. hyper keeps its buffer.
     pub(super) fn handle_request(&mut self) {
+        self.has_request = true;
         self.unfinished_head.set(0);
+        self.count();
     }
 
     pub(super) fn has_large_buffers(&self) -> bool {
@@ -231,11 +245,12 @@ impl Account {
     }
 
     fn count(&mut self) {
-        let loans = self.head_bytes + if self.has_large_buffers() { self.pool.large_bytes() } else { 0 };
+        let inbound = if self.has_request { 0 } else { RECEIVE_BUFFER_BYTES };
         let outbound = self.unsent.max(self.pool.send_buffer_bytes(SEND_BUFFER_BYTES));
-        let bytes = if self.is_served { SERVED_BYTES } else { IDLE_BYTES } + loans + outbound;
-        self.memory.set(bytes);
-        self.unadmitted.set(if self.is_served { loans } else { bytes });
+        let own = if self.is_served { SERVED_BYTES } else { SOCKET_BYTES };
+        let large = if self.has_large_buffers() { self.pool.large_bytes() } else { 0 };
+        self.memory.set(own + inbound + outbound + self.head_bytes + large);
+        self.socket_buffers.set(inbound + outbound + large / 2);
     }
 }
 
@@ -275,8 +290,24 @@ mod tests {
         };
         let _accounts: Vec<_> = iter::from_fn(borrow_all).take(10_000).collect();
         let beyond = pool.budget.counter().total() - Priority::Brief.threshold(LIMIT);
-        assert!(beyond <= (SPARES * SERVED_BYTES) as u64, "{beyond}");
+        assert!(beyond <= (SPARES * (IDLE_BYTES + SERVER_BYTES)) as u64, "{beyond}");
         assert!([&pool.unfinished_heads, &pool.large_buffers].iter().all(|lent| lent.total() <= LIMIT / 8));
+    }
+
+    #[test]
+    fn the_receive_buffer_counts_unless_the_client_waits_for_an_answer() {
+        let pool = pool();
+        let counted = || pool.budget.counter().total() as usize;
+        let mut account = pool.open_account().unwrap();
+        assert!(is_served_at_once(&mut account));
+        for _ in 0..2 {
+            assert!(account.borrow_head(100));
+            assert_eq!(counted(), SERVED_BYTES + RECEIVE_BUFFER_BYTES);
+            account.handle_request();
+            assert_eq!(counted(), SERVED_BYTES);
+        }
+        account.return_buffers();
+        assert_eq!(counted(), IDLE_BYTES);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use overlay_sync::ByteCounter;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
+use crate::http::RECEIVE_BUFFER_BYTES;
 use crate::http::pool::{Pool, SOCKET_BYTES};
 
 const LIMIT: usize = 4 << 20;
@@ -76,7 +77,7 @@ async fn an_overdraft_closes_a_stalled_connection_and_not_one_that_is_read() {
         while stalled.write_all(&[0; 20_000]).await.is_ok() {}
         stalled.is_evicted()
     });
-    let _overdraft = pool.budget.count(LIMIT + 1);
+    let _overdraft = pool.budget.count(2 * LIMIT);
     let mut exchanges = pin!(async {
         loop {
             bystander.write_all(b"a").await.unwrap();

@@ -1,6 +1,7 @@
 //! Folders of large and of small files to empty followers, beside rsync.
 
 use std::fs;
+use std::hint::black_box;
 use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -19,8 +20,9 @@ use crate::Scale;
 use crate::figures::{Figures, Grouped};
 
 const LARGE_FILES: u64 = 20;
-/// Time from the deletion of one system's large copies to the start of the next system. It is the same for all, since a
-/// virtual machine may return free pages to its host, which makes their next use slower.
+/// Besides the followers, the original and up to three daemons hold a folder.
+const OTHER_COPIES: u64 = 4;
+/// Time from the deletion of one system's large copies to the start of the next system. It is the same for all.
 const LARGE_PAUSE: Duration = Duration::from_secs(2);
 const SMALL_PAUSE: Duration = Duration::from_millis(300);
 
@@ -37,6 +39,7 @@ pub(super) fn rows(options: &Options, scale: Scale) -> Result<()> {
     let systems = Systems::start(&options.only, options.followers.into())?;
     let name = format!("{} MB in {LARGE_FILES} files", options.megabytes);
     systems.rows(&name, LARGE_PAUSE, scale, |folder, version| {
+        touch_memory(options.megabytes * (u64::from(options.followers) + OTHER_COPIES))?;
         // The size decides the bytes, so no two files are the same.
         let size = |file: u64| options.megabytes * 1_000_000 / LARGE_FILES + version * LARGE_FILES + file;
         (0..LARGE_FILES).try_for_each(|file| write_file(&folder.join(file.to_string()), size(file)).map(drop))
@@ -47,6 +50,12 @@ pub(super) fn rows(options: &Options, scale: Scale) -> Result<()> {
                 .try_for_each(|file| Ok(fs::write(folder.join(file.to_string()), format!("{version:512}{file:512}"))?))
         })?;
     }
+    Ok(())
+}
+
+/// A virtual machine pays for the first use of a page, and may return free ones to its host. No system should pay for that.
+fn touch_memory(megabytes: u64) -> Result<()> {
+    black_box(vec![1_u8; usize::try_from(megabytes * 1_000_000)?]);
     Ok(())
 }
 

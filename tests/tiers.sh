@@ -247,7 +247,7 @@ tier_postgresql() {
 tier checks default,release "formatting, lints, documentation, links, generated files, alerts, the library's interface"
 tier_checks() { check_sources; }
 
-tier benchmark-lints ci "formatting and lints of the program that runs the benchmarks' peers"
+tier benchmark-lints ci "formatting and lints of the benchmarks' worker for Rust"
 tier_benchmark_lints() {
     need_linters || return
     check "formatting" lint fmt "${peers[@]}" --check

@@ -130,14 +130,6 @@ impl Reach {
         }
         Ok(link)
     }
-
-    /// Opens a session on which the floor writes messages of `size` bytes without end. With `apart`, each is a TLS
-    /// record.
-    pub(crate) fn take(&self, size: usize, apart: bool) -> Result<Link> {
-        let mut link = self.open(0)?;
-        send_role(&mut link, if apart { b'r' } else { b'w' }, Some(size))?;
-        Ok(link)
-    }
 }
 
 fn send_role(link: &mut Link, role: u8, size: Option<usize>) -> Result<()> {

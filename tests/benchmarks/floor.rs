@@ -4,8 +4,6 @@
 //! | first bytes | then |
 //! | --- | --- |
 //! | `h` | the connection stays idle |
-//! | `w`, u32 size | the server writes messages of that size without end, in batches of 64 KiB |
-//! | `r`, u32 size | the same, but each message is a TLS record |
 //! | `s` | the server writes the messages of publishers |
 //! | `p`, u32 size | the client sends messages of that size for all `s` |
 //!
@@ -28,8 +26,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig, ServerConnection};
 
-/// Size of a batch.
-const BATCH_BYTES: usize = 64 * 1024;
 /// Event data of the listening socket.
 const LISTENER: u64 = 0;
 
@@ -37,17 +33,8 @@ const LISTENER: u64 = 0;
 enum Role {
     Unknown,
     Idle,
-    Writer(Writer),
     Subscriber,
     Publisher { size: usize },
-}
-
-struct Writer {
-    message: Vec<u8>,
-    /// Bytes of it that were written.
-    at: usize,
-    /// Whether each message is a TLS record.
-    apart: bool,
 }
 
 struct Connection {
@@ -67,7 +54,7 @@ pub(crate) fn serve(trust: &Path) -> Result<()> {
     let poll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
     epoll::add(&poll, &listener, EventData::new_u64(LISTENER), EventFlags::IN)?;
     println!("{}", listener.local_addr()?.port());
-    let mut floor = Floor { poll, config, connections: BTreeMap::new(), next: LISTENER + 1, batch: Vec::new() };
+    let mut floor = Floor { poll, config, connections: BTreeMap::new(), next: LISTENER + 1 };
     let mut events = Vec::with_capacity(64);
     loop {
         epoll::wait(&floor.poll, rustix::buffer::spare_capacity(&mut events), None)?;
@@ -105,7 +92,6 @@ struct Floor {
     config: Arc<ServerConfig>,
     connections: BTreeMap<u64, Connection>,
     next: u64,
-    batch: Vec<u8>,
 }
 
 impl Floor {
@@ -132,20 +118,10 @@ impl Floor {
         if flags.intersects(EventFlags::IN | EventFlags::HUP | EventFlags::ERR) && !connection.read()? {
             return Ok(false);
         }
-        let was_unknown = matches!(connection.role, Role::Unknown);
-        if was_unknown && connection.read_role()? {
-            let writes = matches!(connection.role, Role::Writer(_));
-            let flags = if writes { EventFlags::IN | EventFlags::OUT } else { EventFlags::IN };
-            epoll::modify(&self.poll, &connection.socket, EventData::new_u64(number), flags)?;
+        if matches!(connection.role, Role::Unknown) {
+            connection.read_role()?;
         }
         match &mut connection.role {
-            Role::Writer(writer) => {
-                while connection.tls.wants_write() || writer.fill(&mut connection.tls, &mut self.batch)? {
-                    if !flush(&mut connection.tls, &mut connection.socket)? {
-                        break;
-                    }
-                }
-            }
             Role::Publisher { size } => {
                 let size = *size;
                 let read = std::mem::take(&mut connection.read);
@@ -192,47 +168,17 @@ impl Connection {
         }
     }
 
-    fn read_role(&mut self) -> Result<bool> {
-        let (what, takes) = match *self.read {
-            [] => return Ok(false),
-            [what @ (b'w' | b'r' | b'p'), a, b, c, d, ..] => ((what, u32::from_be_bytes([a, b, c, d]) as usize), 5),
-            [b'w' | b'r' | b'p', ..] => return Ok(false),
-            [what, ..] => ((what, 0), 1),
+    fn read_role(&mut self) -> Result<()> {
+        let (role, length) = match *self.read {
+            [b'p', a, b, c, d, ..] => (Role::Publisher { size: u32::from_be_bytes([a, b, c, d]) as usize }, 5),
+            [] | [b'p', ..] => return Ok(()),
+            [b's', ..] => (Role::Subscriber, 1),
+            [_, ..] => (Role::Idle, 1),
         };
-        self.role = match what {
-            (b's', _) => Role::Subscriber,
-            (b'p', size) => Role::Publisher { size },
-            (b'h', _) => Role::Idle,
-            (how, size) => Role::Writer(Writer { message: vec![7; size], at: 0, apart: how == b'r' }),
-        };
-        self.read.drain(..takes);
+        self.role = role;
+        self.read.drain(..length);
         self.tls.writer().write_all(b"k")?;
-        flush(&mut self.tls, &mut self.socket)
-    }
-}
-
-impl Writer {
-    /// Passes the next [`BATCH_BYTES`] bytes to TLS.
-    fn fill(&mut self, tls: &mut ServerConnection, batch: &mut Vec<u8>) -> Result<bool> {
-        batch.clear();
-        let mut given = 0;
-        while given < BATCH_BYTES {
-            let left = &self.message[self.at..];
-            let part = &left[..left.len().min(BATCH_BYTES - given)];
-            // Do not split a message that fits into a batch.
-            if given > 0 && part.len() < left.len() && self.at == 0 && self.message.len() <= BATCH_BYTES {
-                break;
-            }
-            given += part.len();
-            if self.apart {
-                tls.writer().write_all(part)?;
-            } else {
-                batch.extend_from_slice(part);
-            }
-            self.at = (self.at + part.len()) % self.message.len();
-        }
-        tls.writer().write_all(batch)?;
-        Ok(true)
+        flush(&mut self.tls, &mut self.socket).map(drop)
     }
 }
 

@@ -11,13 +11,13 @@ use rustix::event::epoll::{self, EventData, EventFlags};
 
 use crate::Scale;
 use crate::dialect::{Event, Reach, read_buffer};
-use crate::fanout::SUBSCRIBERS;
 use crate::figures::{Figures, percentile};
 use crate::link::Link;
 use crate::machine::Cores;
 use crate::servers::Servers;
 
 const BYTES: usize = 1_024;
+const SUBSCRIBERS: usize = 8;
 const MESSAGES_PER_SECOND: u32 = 2_000;
 const SPAN: Duration = Duration::from_secs(4);
 /// Time for the last messages to arrive.

@@ -5,12 +5,10 @@ mod accept;
 mod applications;
 mod codec;
 mod dialect;
-mod fanout;
 mod figures;
 mod files;
 mod fleet;
 mod floor;
-mod gossip;
 mod idle;
 mod latency;
 mod link;
@@ -35,14 +33,13 @@ use overlay_tests::daemon::raise_open_files_limit;
 
 use machine::Cores;
 
-/// Measures sessions of the daemon, beside nats-server, zenoh, and rustls and sockets alone (the floor).
+/// Measures sessions of the daemon, beside nats-server, and rustls and sockets alone (the floor).
 ///
 /// Servers run on one core and the load generator on another. Every figure is the median of the rounds, with their
 /// minimum and maximum. All traffic stays on loopback, or in network namespaces of its own.
 #[derive(Parser)]
 #[command(name = "tests/bench", bin_name = "tests/bench", version)]
 #[command(after_help = "`tests/bench scale` simulates meshes of 100 and 1,000 daemons.\n\
-                        `tests/bench bulk` sends 5,000 events through the library for Go, beside JetStream.\n\
                         `tests/bench hits [COMMIT]` reads the libraries' caches, beside their peers and those of COMMIT.\n\
                         `tests/bench commits` times a commit in PostgreSQL until the last of eight caches has it.\n\
                         `tests/bench libraries` runs each feature of the libraries, beside Redis and NATS.\n\
@@ -55,7 +52,7 @@ struct Arguments {
     /// A quarter of the time and of the sessions, for a quick look
     #[arg(long, global = true)]
     short: bool,
-    /// Without a benchmark, those from `fanout` to `codec` run
+    /// Without a benchmark, those from `latency` to `codec` run
     #[command(subcommand)]
     row: Option<Row>,
     /// `cargo bench` adds this option
@@ -65,21 +62,6 @@ struct Arguments {
 
 #[derive(Clone, Subcommand)]
 enum Row {
-    /// One publisher to 8 subscribers: CPU time of the server for each delivered message
-    Fanout {
-        /// Only messages of this size
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_048_576))]
-        bytes: Option<u32>,
-        /// Only these servers
-        #[arg(long, value_enum, value_delimiter = ',', value_name = "SERVER,...", default_values_t = fanout::SERVERS)]
-        only: Vec<fanout::Kind>,
-    },
-    /// Small messages: CPU time and bytes, once for each message and once for each subscriber
-    Small {
-        /// Only these servers
-        #[arg(long, value_enum, value_delimiter = ',', value_name = "SERVER,...", default_values_t = fanout::SMALL_SERVERS)]
-        only: Vec<fanout::Kind>,
-    },
     /// Latency of 2,000 messages a second to 8 subscribers
     Latency,
     /// 10,000 idle sessions: resident memory for each
@@ -88,18 +70,6 @@ enum Row {
     Accept,
     /// Decoding frames
     Codec,
-    /// A mesh of 32 daemons, beside iroh-gossip and gossipsub: latency, throughput, CPU time and bytes
-    Gossip {
-        /// Only start them N times, and print the latency after each start
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
-        starts: Option<u32>,
-        /// Nodes that take turns to publish
-        #[arg(long, default_value_t = 32, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=32))]
-        publishers: u8,
-        /// Only these meshes
-        #[arg(long, value_enum, value_delimiter = ',', value_name = "MESH,...", default_values_t = gossip::MESHES)]
-        only: Vec<gossip::Kind>,
-    },
     /// Meshes of 16 to 500 real daemons, in one round: start, idle cost, and messages while a tenth is killed
     Size(size::Options),
     /// From a POST through sidecars to 8 subscribers, beside JetStream and NATS core: latency, throughput, CPU time
@@ -191,16 +161,10 @@ fn bench(arguments: &Arguments) -> Result<()> {
     let scale = Scale { repeat: arguments.repeat, short: arguments.short };
     raise_open_files_limit()?;
     println!("{}", machine::describe());
-    if matches!(
-        arguments.row,
-        None | Some(Row::Fanout { .. } | Row::Small { .. } | Row::Latency | Row::Idle | Row::Accept)
-    ) {
+    if matches!(arguments.row, None | Some(Row::Latency | Row::Idle | Row::Accept)) {
         println!("limits of overlay-daemon: {}", servers::RAISED);
     }
     match arguments.row.clone() {
-        Some(Row::Fanout { bytes: Some(bytes), only }) => fanout::rows(&cores, scale, &[bytes as usize], &only),
-        Some(Row::Fanout { bytes: None, only }) => fanout::rows(&cores, scale, &fanout::SIZES, &only),
-        Some(Row::Small { only }) => fanout::small(&cores, scale, &only),
         Some(Row::Sessions) => sessions::rows(&cores, scale),
         Some(Row::Operator { tables, nodes, idle }) => {
             operator::rows(&tables, nodes, scale.time(Duration::from_secs(idle)))
@@ -216,11 +180,7 @@ fn bench(arguments: &Arguments) -> Result<()> {
         Some(Row::Idle) => idle::rows(&cores, scale),
         Some(Row::Accept) => accept::rows(&cores, scale),
         Some(Row::Codec) => codec::rows(scale),
-        Some(Row::Gossip { starts: None, only, publishers }) => gossip::rows(scale, &only, publishers),
-        Some(Row::Gossip { starts: Some(count), only, publishers }) => gossip::starts(count, scale, &only, publishers),
         None => {
-            fanout::rows(&cores, scale, &fanout::SIZES, &fanout::SERVERS)?;
-            fanout::small(&cores, scale, &fanout::SMALL_SERVERS)?;
             latency::rows(&cores, scale)?;
             idle::rows(&cores, scale)?;
             accept::rows(&cores, scale)?;

@@ -1,4 +1,4 @@
-//! The measured servers: the floor, nats-server, zenoh and the daemon. Each is a process, which stops when dropped.
+//! The measured servers: the floor, nats-server and the daemon. Each is a process, which stops when dropped.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -15,13 +15,13 @@ use tempfile::TempDir;
 use crate::dialect::{CLIENT, Dialect, Reach};
 use crate::machine::Cores;
 
-/// The floor, nats-server or zenoh's router.
+/// The floor or nats-server.
 pub(crate) struct Server {
     // Fields drop in this order: the process ends before its files are removed.
     pub(crate) process: Process,
     pub(crate) address: SocketAddr,
     /// Holds `ca.crt`, `tls.crt` and `tls.key`.
-    pub(crate) folder: TempDir,
+    _folder: TempDir,
 }
 
 fn folder(authority: &Authority) -> Result<TempDir> {
@@ -38,7 +38,7 @@ fn listening(mut process: Process, folder: TempDir, port: impl Fn(&str) -> Optio
         process.check()?;
         Ok(port(&process.log()).map_or_else(|| Poll::Pending(process.log_tail()), Poll::Ready))
     })?;
-    Ok(Server { process, address: SocketAddr::from(([127, 0, 0, 1], port)), folder })
+    Ok(Server { process, address: SocketAddr::from(([127, 0, 0, 1], port)), _folder: folder })
 }
 
 /// Starts the floor, which is this program.
@@ -89,21 +89,6 @@ fn nats_port(ports: &Path) -> Option<u16> {
 /// Path of nats-server. `tests/bench` builds it.
 pub(crate) fn nats_program() -> Result<PathBuf> {
     let path = std::env::var_os("OVERLAY_BENCH_NATS").context("OVERLAY_BENCH_NATS: run tests/bench")?;
-    Ok(path.into())
-}
-
-/// Starts zenoh's router with mutual TLS.
-pub(crate) fn zenoh(authority: &Authority) -> Result<Server> {
-    let folder = folder(authority)?;
-    let process = Process::start("zenoh's router", &peers_program()?, &folder.path().join("log"), |command| {
-        command.arg("zenoh-router").arg(folder.path());
-    })?;
-    listening(process, folder, |log| log.lines().next()?.parse().ok())
-}
-
-/// Path of the program in `tests/benchmarks/peers`. `tests/bench` builds it.
-pub(crate) fn peers_program() -> Result<PathBuf> {
-    let path = std::env::var_os("OVERLAY_BENCH_PEERS").context("OVERLAY_BENCH_PEERS: run tests/bench")?;
     Ok(path.into())
 }
 

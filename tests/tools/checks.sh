@@ -72,4 +72,4 @@ check_sources() {
 }
 
 peers=(--manifest-path tests/benchmarks/peers/Cargo.toml)
-lint_peers() { lint clippy --quiet --locked --workspace "${peers[@]}" --target-dir "$builds/peers" -- -D warnings; }
+lint_peers() { lint clippy --quiet --locked "${peers[@]}" --target-dir "$builds/peers" -- -D warnings; }

@@ -4,7 +4,7 @@ Each library has a *worker*, a program with a client for each system. It reads j
 members of `Job`, and prints a line after each. This program measures the worker's CPU time around a job, so the
 servers' work doesn't count. A second worker for Go, the *feeder*, writes what the others read.
 
-The worker for Rust is in `tests/benchmarks/peers/libraries`. interfaces.py has a second table.
+The worker for Rust is in `tests/benchmarks/peers`. interfaces.py has a second table.
 """
 
 import argparse

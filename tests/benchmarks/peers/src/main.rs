@@ -1,48 +1,96 @@
-//! The programs beside which `tests/bench` measures the daemon.
-//!
-//! | arguments | runs |
-//! | --- | --- |
-//! | `gossipsub INDEX NETWORK FOLDER` | a node of a mesh, with its Unix sockets in FOLDER |
-//! | `iroh-gossip INDEX NETWORK FOLDER` | the same |
-//! | `zenoh-router FOLDER` | a router, with the certificates in FOLDER |
-//! | `zenoh-clients FOLDER ADDRESS SUBSCRIBERS BYTES` | a publisher and subscribers of that router |
+//! The worker for Rust, which `tests/benchmarks/libraries/table.py` describes. All clients deliver bytes, so no reader
+//! decodes the application's JSON.
 
-mod node;
-mod session;
-mod gossipsub;
-mod iroh;
-mod zenoh;
+mod system;
+mod overlay;
+mod redis;
+mod nats;
 
-use std::path::Path;
+use std::collections::HashMap;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
+use bytes::Bytes;
+use futures::future::try_join_all;
+use serde::Deserialize;
+use tokio::io::{AsyncBufReadExt, BufReader, stdin};
 
-use crate::node::Node;
-use crate::session::Session;
+use crate::nats::Nats;
+use crate::overlay::Overlay;
+use crate::redis::Redis;
+use crate::system::{Data, System};
 
-fn main() -> Result<()> {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        ["gossipsub", index, network, folder] => run_node(gossipsub::run, index, network, folder),
-        ["iroh-gossip", index, network, folder] => run_node(iroh::run, index, network, folder),
-        ["zenoh-router", folder] => zenoh::router(Path::new(folder)),
-        ["zenoh-clients", folder, address, subscribers, bytes] => {
-            zenoh::clients(Path::new(folder), address.parse()?, subscribers.parse()?, bytes.parse()?)
+#[derive(Debug, Deserialize)]
+struct Job {
+    op: String,
+    system: String,
+    name: String,
+    file: String,
+    count: usize,
+    lanes: usize,
+    keys: usize,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    let mut overlay: Option<Overlay> = None;
+    let mut redis: Option<Redis> = None;
+    let mut nats: Option<Nats> = None;
+    // The first round of a row reads its file, and doesn't count.
+    let mut files = HashMap::new();
+    #[allow(clippy::disallowed_methods, reason = "the worker ends only after its input has")]
+    let mut lines = BufReader::new(stdin()).lines();
+    while let Some(line) = lines.next_line().await? {
+        let job: Job = serde_json::from_str(&line)?;
+        if !files.contains_key(&job.file) {
+            files.insert(job.file.clone(), Data::decode(Bytes::from(std::fs::read(&job.file)?))?);
         }
-        _ => bail!("unknown arguments: tests/bench starts this program"),
+        let data = &files[&job.file];
+        match job.system.as_str() {
+            "overlay" => run(&mut overlay, &job, data).await?,
+            "redis" => run(&mut redis, &job, data).await?,
+            "nats" => run(&mut nats, &job, data).await?,
+            other => bail!("there is no system {other}"),
+        }
+        println!();
+    }
+    Ok(())
+}
+
+/// Connects at a system's first job.
+async fn run<S: System>(connected: &mut Option<S>, job: &Job, data: &Data) -> Result<()> {
+    let system = match connected {
+        Some(system) => system,
+        None => connected.insert(S::connect().await?),
+    };
+    let name = &job.name;
+    let expect_all_keys = |found: usize| {
+        ensure!(found == job.keys, "found {found} keys in place of {}", job.keys);
+        Ok(())
+    };
+    match job.op.as_str() {
+        "publish" => repeat(job, async |_| system.publish(name, data).await).await,
+        "burst" => system.burst(name, data, job.count).await,
+        "subscribe" => system.subscribe(name).await,
+        "receive" => system.receive(job.count).await,
+        "replay" => system.replay(name, job.count).await,
+        "set" => repeat(job, async |_| system.set(name, data).await).await,
+        "get" => repeat(job, async |_| system.get(name).await).await,
+        "list" => repeat(job, async |_| expect_all_keys(system.list(name).await?)).await,
+        "watch" => repeat(job, async |_| expect_all_keys(system.watch(name).await?)).await,
+        "open-cache" => system.open_cache(name).await,
+        "miss" => repeat(job, async |number| system.cached(&number.to_string()).await).await,
+        "invalidate" => repeat(job, async |_| system.invalidate(name, "7").await).await,
+        other => bail!("there is no job {other}"),
     }
 }
 
-/// Runs a node and its socket until one of them fails.
-fn run_node<F>(run: fn(Node, Session) -> F, index: &str, network: &str, folder: &str) -> Result<()>
-where
-    F: Future<Output = Result<()>> + Send + 'static,
-{
-    tokio::runtime::Runtime::new()?.block_on(async {
-        let mut tasks = tokio::task::JoinSet::new();
-        let session = session::listen(&Path::new(folder).join(index), &mut tasks)?;
-        // As a task: on the main thread, each message would wake one more thread.
-        tasks.spawn(run(Node { index: index.parse()?, network: network.to_owned() }, session));
-        tasks.join_next().await.transpose()?.unwrap_or(Ok(()))
-    })
+async fn repeat(job: &Job, call: impl AsyncFn(usize) -> Result<()>) -> Result<()> {
+    let lane = async |first: usize| {
+        for number in (first..job.count).step_by(job.lanes) {
+            call(number).await?;
+        }
+        anyhow::Ok(())
+    };
+    try_join_all((0..job.lanes).map(lane)).await?;
+    Ok(())
 }

@@ -346,6 +346,11 @@ impl Outbox {
         }
     }
 
+    /// The frames of a lane, in order.
+    pub fn frames(&self, class: TrafficClass) -> impl Iterator<Item = &Frame> {
+        self.lanes[class.index()].queue.iter().map(|queued| &queued.frame)
+    }
+
     /// Visits the frames of a lane in order, and removes those for which `keeps` is false.
     pub fn retain(&mut self, class: TrafficClass, mut keeps: impl FnMut(&Frame) -> bool) {
         let lane = &mut self.lanes[class.index()];

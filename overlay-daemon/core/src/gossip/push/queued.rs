@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+use overlay_protocol::config::Gossip;
 use overlay_protocol::counts::Serial;
 use overlay_protocol::identity::TenantId;
 use overlay_protocol::limits::CONFIRM_MS;
@@ -14,9 +16,10 @@ use super::quiet;
 use crate::admission::usage::Usage;
 use crate::failure_domain::Proximity;
 use crate::gossip::ledger::{Ledger, Slot};
-use crate::gossip::links::LinkId;
+use crate::gossip::links::{Exchange, LinkId};
 use crate::gossip::message::Message;
 use crate::gossip::state::context::Context;
+use crate::gossip::state::log::Log;
 use crate::gossip::state::outboxes::LinkOutboxes;
 use crate::outbox::{Source, TrafficClass};
 
@@ -29,8 +32,7 @@ pub(in crate::gossip) fn withdraw_all_old(cx: &mut Context, now: Millis, out: &m
     }
 }
 
-/// Withdraws the old pushes of which no frame has left yet, and the later ones of their origins, unless they are
-/// [quiet]. Returns the numbers of the pushes that stay.
+/// Withdraws the old pushes of one link, of which no frame has left yet. Returns the numbers of the pushes that stay.
 pub(in crate::gossip) fn withdraw_old(
     cx: &mut Context,
     link: LinkId,
@@ -42,43 +44,94 @@ pub(in crate::gossip) fn withdraw_old(
     let Some(ledger) = cx.ledgers.get(&tenant) else { return kept };
     let has_peer_on_node = cx.links.values().any(|link| link.remote.proximity == Proximity::SameNode);
     let Some(exchange) = cx.links.exchange_mut(link, tenant) else { return kept };
-    let needs_ack = |message: &Message| {
-        let is_unconfirmed = cx.log.get(&message.id).is_some_and(|entry| !entry.is_confirmed);
-        // After the Ack of a peer on this node, the publisher still waits for another node.
-        let may_await_other_node = has_peer_on_node && now.since(message.published_at) < CONFIRM_MS;
-        message.source == Source::Local && (is_unconfirmed || may_await_other_node)
-    };
-    // This runs again and again for the same pushes, so it does not charge the allowance of the link.
-    let mut quiet_usage = Usage::default();
+    let mut review =
+        Review { ledger, log: &cx.log, config: &cx.config, has_peer_on_node, now, quiet_usage: Usage::default() };
+
     for class in [TrafficClass::Interactive, TrafficClass::Bulk] {
-        // Chunks share the fate of the Begin before them.
-        let mut keeps = true;
+        // The chunks of a push follow its first frame, and share its fate. Chunks at the head of the lane belong to a
+        // push that has begun to leave.
+        let mut fate = Fate::Stays;
         out.retain(link, tenant, class, |payload| {
-            if let Some(Record::Numbered(label, _)) = Record::decode(payload.clone()) {
-                // A message that is evicted or ahead of a hole stays, because the peer could not fetch it.
-                let message = counted_message(ledger, label.serial).filter(|message| !needs_ack(message));
-                keeps = match message {
-                    Some(message) if message.is_old(now) || exchange.lacks_withdrawn(label.serial) => {
-                        let previous = cx.log.message(&message.envelope.previous);
-                        let follows = previous.is_none_or(|previous| exchange.has_or_was_sent(previous.label.serial));
-                        if follows { quiet::admit(&mut quiet_usage, message, &cx.config, now) } else { false }
+            if let Some(serial) = begun_push(payload) {
+                fate = review.decide(serial, exchange);
+                match fate {
+                    Fate::Stays => {
+                        kept.insert(serial);
                     }
-                    _ => true,
-                };
-                if keeps {
-                    kept.insert(label.serial);
-                } else {
-                    exchange.handle_withdrawn(label.serial);
+                    Fate::Withdrawn => exchange.handle_withdrawn(serial),
                 }
             }
-            keeps
+            fate == Fate::Stays
         });
     }
     kept
 }
 
+/// The number of the push whose first frame this is.
+fn begun_push(payload: &Bytes) -> Option<Serial> {
+    match Record::decode(payload.clone())? {
+        Record::Numbered(label, _) => Some(label.serial),
+        _ => None,
+    }
+}
+
+/// What becomes of a queued push.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    Stays,
+    Withdrawn,
+}
+
+/// One pass over the queued pushes of a link.
+struct Review<'a> {
+    ledger: &'a Ledger,
+    log: &'a Log,
+    config: &'a Gossip,
+    /// Whether this daemon has any peer on its own node.
+    has_peer_on_node: bool,
+    now: Millis,
+    /// The quiet pushes that this pass has kept. Each pass meets them again, so none charges the link's own allowance.
+    quiet_usage: Usage,
+}
+
+impl Review<'_> {
+    /// Decides about one push. The first rule that applies wins.
+    fn decide(&mut self, serial: Serial, exchange: &Exchange) -> Fate {
+        // The peer could not fetch a message that is evicted, or ahead of a hole.
+        let Some(message) = counted_message(self.ledger, serial) else { return Fate::Stays };
+        if self.needs_ack(message) {
+            return Fate::Stays;
+        }
+        // A recent push stays, unless the peer has yet to fetch an earlier message of its origin that was withdrawn.
+        if !message.is_old(self.now) && !exchange.lacks_withdrawn(serial) {
+            return Fate::Stays;
+        }
+        // At the peer, this message would only wait for its publisher's previous one.
+        if self.lacks_previous(message, exchange) {
+            return Fate::Withdrawn;
+        }
+        // A quiet flow must not wait until the peer has fetched a flood.
+        let is_quiet = quiet::admit(&mut self.quiet_usage, message, self.config, self.now);
+        if is_quiet { Fate::Stays } else { Fate::Withdrawn }
+    }
+
+    /// Whether a publisher at this daemon may be waiting for the peer's Ack.
+    fn needs_ack(&self, message: &Message) -> bool {
+        let is_unconfirmed = self.log.get(&message.id).is_some_and(|entry| !entry.is_confirmed);
+        // After the Ack of a peer on this node, the publisher still waits for another node.
+        let may_await_other_node = self.has_peer_on_node && self.now.since(message.published_at) < CONFIRM_MS;
+        message.source == Source::Local && (is_unconfirmed || may_await_other_node)
+    }
+
+    /// Whether the log has the publisher's previous message, and the peer neither has it nor was sent it.
+    fn lacks_previous(&self, message: &Message, exchange: &Exchange) -> bool {
+        let previous = self.log.message(&message.envelope.previous);
+        previous.is_some_and(|previous| !exchange.has_or_was_sent(previous.label.serial))
+    }
+}
+
 /// The peer of a link has answered a ping, which ends the flight of the messages that had left before it.
-pub(in crate::gossip) fn handle_pong(cx: &mut Context, link: LinkId, out: &mut impl LinkOutboxes) {
+pub(in crate::gossip) fn handle_pong(cx: &mut Context, link: LinkId, out: &impl LinkOutboxes) {
     for (&tenant, ledger) in &cx.ledgers {
         let Some(exchange) = cx.links.exchange_mut(link, tenant) else { continue };
         let Contents { mut serials, chunk_hashes } = contents(link, tenant, out);
@@ -130,15 +183,12 @@ impl Contents {
     }
 }
 
-fn contents(link: LinkId, tenant: TenantId, out: &mut impl LinkOutboxes) -> Contents {
+fn contents(link: LinkId, tenant: TenantId, out: &impl LinkOutboxes) -> Contents {
     let mut contents = Contents::default();
     for class in [TrafficClass::Interactive, TrafficClass::Bulk, TrafficClass::Repair] {
-        out.retain(link, tenant, class, |payload| {
-            if let Some(record) = Record::decode(payload.clone()) {
-                contents.add(record);
-            }
-            true
-        });
+        for record in out.payloads(link, tenant, class).cloned().filter_map(Record::decode) {
+            contents.add(record);
+        }
     }
     contents
 }

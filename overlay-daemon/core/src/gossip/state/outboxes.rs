@@ -20,8 +20,12 @@ pub trait LinkOutboxes {
     fn is_busy(&self, link: LinkId, tenant: TenantId, class: TrafficClass) -> bool;
     /// Queues a record. Returns false if there is no capacity.
     fn send(&mut self, link: LinkId, tenant: TenantId, class: TrafficClass, source: Source, payload: Bytes) -> bool;
-    /// Visits the records of `tenant` that are still in a lane, in order, and removes those for which `keeps` is false.
-    /// The default suits an outbox that sends everything at once.
+    /// The records of `tenant` that are still in a lane, in order. The default suits an outbox that sends everything at
+    /// once.
+    fn payloads(&self, _link: LinkId, _tenant: TenantId, _class: TrafficClass) -> impl Iterator<Item = &Bytes> {
+        std::iter::empty()
+    }
+    /// Visits those records, and removes the ones for which `keeps` is false.
     fn retain(&mut self, _link: LinkId, _tenant: TenantId, _class: TrafficClass, _keeps: impl FnMut(&Bytes) -> bool) {}
 
     /// Whether the daemon's memory budget has capacity for `bytes` more.

@@ -55,6 +55,9 @@ impl LinkOutboxes for RecordedOutbox {
         }
         true
     }
+    fn payloads(&self, link: LinkId, tenant: TenantId, class: TrafficClass) -> impl Iterator<Item = &Bytes> {
+        self.lanes.iter().filter(move |frame| frame.lane == (link, tenant, class)).map(|frame| &frame.payload)
+    }
     fn retain(&mut self, link: LinkId, tenant: TenantId, class: TrafficClass, mut keeps: impl FnMut(&Bytes) -> bool) {
         self.lanes.retain(|frame| frame.lane != (link, tenant, class) || keeps(&frame.payload));
     }

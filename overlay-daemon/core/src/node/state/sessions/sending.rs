@@ -355,6 +355,12 @@ impl LinkOutboxes for SessionTable {
         is_queued
     }
 
+    fn payloads(&self, link: LinkId, tenant: TenantId, class: TrafficClass) -> impl Iterator<Item = &Bytes> {
+        let entry = self.links.get(&link).and_then(|id| self.entries.get(id)).filter(|entry| !entry.closing);
+        let frames = entry.into_iter().flat_map(move |entry| entry.outbox.frames(class));
+        frames.filter(move |frame| frame.app == AppProto::GOSSIP && frame.tenant == tenant).map(|frame| &frame.payload)
+    }
+
     fn retain(&mut self, link: LinkId, tenant: TenantId, class: TrafficClass, mut keeps: impl FnMut(&Bytes) -> bool) {
         let Some(entry) = self.links.get(&link).and_then(|id| self.entries.get_mut(id)) else { return };
         // A closing session ends with its last batch, so it must keep one.

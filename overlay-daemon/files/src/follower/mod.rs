@@ -125,11 +125,12 @@ impl Follower {
         // Each member has its own tracker and reporter. All members share the driver.
         let mut connections = Vec::new();
         for (follower, Channels { tracked, outcomes }, reporter) in &mut members {
-            let tracker = Tracker::new(&follower.values, &follower.options, &follower.log, driver.began());
+            let tracked = &*tracked;
+            let tracker = Tracker::new(&follower.values, &follower.options, &follower.log, driver.began(), tracked);
             connections.push(async move {
                 tokio::select! {
                     // A tracker ends only if the mesh refuses its watch. A reporter never ends.
-                    refused = tracker.run(Some(report), tracked) => refused,
+                    refused = tracker.run(Some(report)) => refused,
                     never = reporter.run(outcomes.clone(), tracked.subscribe()) => match never {},
                 }
             });
@@ -223,10 +224,10 @@ impl Follower {
         let turns = Turns::new();
         let mut driver = Driver::new(&turns, Acceptances::new(), until);
         let Channels { tracked, .. } = driver.add(&self.values, &self.options, &self.log).await?;
-        let tracker = Tracker::new(&self.values, &self.options, &self.log, driver.began());
+        let tracker = Tracker::new(&self.values, &self.options, &self.log, driver.began(), &tracked);
         tokio::select! {
             // Without `ReportOptions`, the tracker lacks the follower's name and token, and so watches no target.
-            Err(error) = tracker.run(None, &tracked) => Err(error.into()),
+            Err(error) = tracker.run(None) => Err(error.into()),
             ended = driver.run() => ended,
         }
     }

@@ -251,6 +251,11 @@ impl Entry {
         self.tombstone(Kind::Forgotten, Stamp { at_ms, ..self.stamp() }, remark)
     }
 
+    /// The remark of a tombstone, which may be empty.
+    pub(crate) fn remark(&self) -> &str {
+        self.content_type()
+    }
+
     /// The tombstone of a large value whose object is lost.
     pub fn lost(&self, at_ms: u64) -> Self {
         self.forgotten(at_ms, &format!("{LOST_REMARK}{}", self.stamp().at_ms))
@@ -267,7 +272,7 @@ impl Entry {
         if self.kind() != Kind::Forgotten {
             return None;
         }
-        self.content_type().strip_prefix(LOST_REMARK)?.parse().ok()
+        self.remark().strip_prefix(LOST_REMARK)?.parse().ok()
     }
 
     /// A tombstone that supersedes this entry, and has at least this clock.

@@ -1,20 +1,28 @@
-//! Decides whether a prefix with a source is complete, so that a key without a value there is really absent.
+//! Decides whether a prefix with a source is *complete*, so that a key without a value there is really absent.
 //!
-//! The prefixes with a source are those in `values.sources`. The key of a mark is the prefix with its `*`, such as
-//! `revoked/*`.
+//! A *source* is a program that has the authoritative data of a prefix in `values.sources`, such as a database's list of
+//! revoked tokens under `revoked/*`. It *fills* the prefix by writing all its keys at once. A fill leaves a *mark*: an
+//! entry without content whose key is the prefix, with its `*`. The mark spreads and expires like any other entry.
 //!
-//! The prefix is unknown, and waits for its source, in three cases:
+//! | The prefix has | So it is |
+//! | --- | --- |
+//! | no mark | unknown, since it was never filled |
+//! | a mark that has become a tombstone | unknown, for the cause that the tombstone records |
+//! | a mark from before the mesh last lost writes | unknown, since some of its keys may be among them |
+//! | a later mark | complete |
 //!
-//! - The prefix has no mark.
-//! - The mark is not later than `horizon.lost_ms`, the time at which a daemon last found that writes may be lost.
-//! - The mark has become a tombstone. That happens when the mark expires, or when the table finds that a key under the
-//!   prefix can no longer be trusted.
+//! An unknown prefix waits for its source to fill it again.
 
 use crate::config::ValueLimits;
 use crate::identity::TopicFilter;
 use crate::values::model::entry::{Entry, Kind};
 use crate::values::model::horizon::Horizon;
 use crate::values::model::store::Store;
+
+// The tombstone of a mark records its cause in one of these *remarks*. They are codes of the peer protocol, not messages
+// for people, and must not be reworded.
+const RETURNED_KEY_REMARK: &str = "returned key";
+const LOST_CONTENT_REMARK: &str = "lost content";
 
 /// Why a prefix waits for its source. The numbers are sent to clients, and 0 stands for no cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,20 +56,22 @@ impl Unfilled {
         }
     }
 
-    /// The cause that the tombstone of a mark records. A mark that has simply expired has no remark.
-    fn of_remark(remark: &str) -> Self {
-        let with_remark = [Self::ReturnedKey, Self::LostContent];
-        with_remark.into_iter().find(|cause| cause.remark() == remark).unwrap_or(Self::Lifetime)
-    }
-
-    /// The *remark*: the text with which the tombstone of a mark records this cause.
-    ///
-    /// `Lifetime` is the default, and needs no text. `NeverFilled` and `LostWrites` never turn a mark into a tombstone.
+    /// Encodes the cause for the tombstone of a mark. `Lifetime` needs no remark, since a mark also expires by itself.
+    /// `NeverFilled` and `LostWrites` never turn a mark into a tombstone.
     pub fn remark(self) -> &'static str {
         match self {
-            Self::ReturnedKey => "returned key",
-            Self::LostContent => "lost content",
+            Self::ReturnedKey => RETURNED_KEY_REMARK,
+            Self::LostContent => LOST_CONTENT_REMARK,
             Self::NeverFilled | Self::LostWrites | Self::Lifetime => "",
+        }
+    }
+
+    /// Decodes the cause from the tombstone of a mark.
+    fn of_remark(remark: &str) -> Self {
+        match remark {
+            RETURNED_KEY_REMARK => Self::ReturnedKey,
+            LOST_CONTENT_REMARK => Self::LostContent,
+            _ => Self::Lifetime,
         }
     }
 }
@@ -85,25 +95,24 @@ pub enum FillState {
 }
 
 impl FillState {
-    /// The state of the prefix `source`, as its mark in `store` shows it.
+    /// The state of the prefix `source`, by the table at the top of this file.
     pub fn of(source: &TopicFilter, store: &Store, horizon: Horizon) -> Self {
-        let Some(mark) = store.get(source.as_str().as_bytes()) else {
-            return Self::Unknown { since_ms: horizon.lost_ms, cause: Unfilled::NeverFilled };
-        };
-        if mark.is_tombstone() {
-            // In a tombstone, `at_ms` is when the tombstone began, and the content type holds the remark.
-            let since_ms = mark.stamp().at_ms.max(horizon.lost_ms);
-            return Self::Unknown { since_ms, cause: Unfilled::of_remark(mark.content_type()) };
+        let last_loss_ms = horizon.lost_ms;
+        match store.get(source.as_str().as_bytes()) {
+            None => Self::Unknown { since_ms: last_loss_ms, cause: Unfilled::NeverFilled },
+            Some(tombstone) if tombstone.is_tombstone() => {
+                let ended_ms = tombstone.stamp().at_ms;
+                Self::Unknown { since_ms: ended_ms.max(last_loss_ms), cause: Unfilled::of_remark(tombstone.remark()) }
+            }
+            Some(mark) if mark.version().unix_ms() <= last_loss_ms => {
+                Self::Unknown { since_ms: last_loss_ms, cause: Unfilled::LostWrites }
+            }
+            Some(mark) => Self::Complete { since_ms: mark.version().unix_ms() },
         }
-        let filled_ms = mark.version().unix_ms();
-        if filled_ms <= horizon.lost_ms {
-            return Self::Unknown { since_ms: horizon.lost_ms, cause: Unfilled::LostWrites };
-        }
-        Self::Complete { since_ms: filled_ms }
     }
 
-    /// The keys that were set until this time are *stale*. The next fill deletes those of them that it leaves out.
-    /// A complete prefix has no stale keys.
+    /// The next fill deletes the keys that were set until this time, unless it has them too. Its source may have deleted
+    /// them without the mesh knowing. The time is 0 for a complete prefix, where a fill deletes nothing.
     pub fn stale_ms(self) -> u64 {
         match self {
             Self::Complete { .. } => 0,

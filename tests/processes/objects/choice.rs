@@ -11,7 +11,7 @@ use tokio::io::AsyncReadExt;
 
 fn start(spec: &str) -> Result<(Mesh, Vec<Daemon>, Objects)> {
     let mesh = Mesh::start(&one_mesh("mesh", profile::primary(), &format!("{spec}, sidecar: {{objects: [put]}}")))?;
-    let daemons = mesh.ready()?;
+    let daemons = mesh.whole()?;
     let token = mesh.event("ready")?["sidecars"][0]["token_file"].as_str().map(std::path::PathBuf::from);
     let credentials = token.as_deref().and_then(std::path::Path::parent).ok_or(anyhow::anyhow!("no sidecar"))?;
     let client = Client::remote(daemons.iter().map(|daemon| daemon.address.to_string()), credentials)?;

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use overlay_protocol::control::{LaterOperation, json};
 use overlay_protocol::frame::{AppProto, Flags};
 use overlay_protocol::identity::Incarnation;
 use overlay_protocol::object::ObjectRecord;
 use overlay_transport::backoff::Backoff;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::handle::Objects;
 use super::types::ObjectError;
@@ -22,8 +23,9 @@ use crate::timeouts;
 const LONG_WAIT: Duration = Duration::from_secs(1);
 /// How many other daemons are tried if one lacks capacity.
 const OTHER_DAEMONS: u8 = 2;
-/// How many daemons are asked for their capacity, and how long their answers are waited for.
+/// How many daemons are asked for their capacity.
 const MAX_COMPARED: usize = 8;
+/// How long their answers are waited for after the first one.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The rejection, if a daemon has only asked for a short wait. That is about quota, so the daemon and the session are fine.
@@ -247,8 +249,9 @@ impl Objects {
             _ => None,
         };
         let daemons = self.connector.connect_to_each(MAX_COMPARED).await.into_iter();
-        let answers = join_all(daemons.map(|daemon| timeout(COMPARE_TIMEOUT, async { ask(daemon.await).await }))).await;
-        let mut answers: Vec<_> = answers.into_iter().filter_map(|answer| answer.ok()?).collect();
+        let mut answers = timely_answers(daemons.map(|daemon| async { ask(daemon.await).await }).collect()).await;
+        // Among daemons with the same capacity, chance decides.
+        fastrand::shuffle(&mut answers);
         answers.sort_by_key(|(bytes, _)| *bytes);
         answers.into_iter().map(|(_, session)| session).collect()
     }
@@ -256,5 +259,40 @@ impl Objects {
     /// A stream has failed, so other daemons are tried first from now on.
     pub(super) fn avoid(&self, request: &Request) {
         self.connector.handle_unavailable(request.session.daemon());
+    }
+}
+
+/// Collects the first answer, and those that follow it within [`COMPARE_TIMEOUT`]. A silent daemon then delays a put only
+/// briefly, and a client to which all daemons are slow still compares them. Each question has timeouts of its own.
+async fn timely_answers<T>(questions: FuturesUnordered<impl Future<Output = Option<T>>>) -> Vec<T> {
+    let mut answers = questions.filter_map(std::future::ready);
+    let Some(first) = answers.next().await else { return Vec::new() };
+    let mut timely: Vec<T> = answers.take_until(sleep(COMPARE_TIMEOUT)).collect().await;
+    timely.push(first);
+    timely
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_daemons_are_compared_but_a_straggler_is_not_awaited() {
+        // A daemon answers with its delay in seconds. One without a delay fails at once.
+        let ask = async |delay: Option<u64>| {
+            sleep(Duration::from_secs(delay?)).await;
+            delay
+        };
+        let cases: [(&[Option<u64>], &[u64]); 4] = [
+            (&[Some(0), Some(1), Some(9)], &[0, 1]),
+            (&[Some(5), Some(4), Some(9)], &[4, 5]),
+            (&[None, Some(4)], &[4]),
+            (&[None, None], &[]),
+        ];
+        for (delays, expected) in cases {
+            let mut answers = timely_answers(delays.iter().copied().map(ask).collect()).await;
+            answers.sort_unstable();
+            assert_eq!(answers, expected, "{delays:?}");
+        }
     }
 }

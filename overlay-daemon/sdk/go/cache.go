@@ -1,7 +1,7 @@
 package overlay
 
 import (
-	"container/list"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -105,7 +105,7 @@ func NewCache[V any](client *Client, topic string, load func(ctx context.Context
 		// A test has no relay, and invalidates for itself.
 		needsHeartbeats: o.requiresRelay && !client.isInMemory,
 		store: store[V]{
-			entries:  entries[V]{capacity: o.maxEntries, ttl: o.ttl, byKey: map[string]*list.Element{}},
+			entries:  entries[V]{capacity: o.maxEntries, ttl: cmp.Or(o.ttl, endless), byKey: map[string]*loaded[V]{}},
 			flights:  map[string]*flight[V]{},
 			bypasses: map[string]*flight[V]{},
 		},
@@ -137,7 +137,7 @@ func typedLoadMany[V any](option any) loadMany[V] {
 }
 
 // Current reports whether the cache is in use. While it is not, reads go to the loader.
-func (c *Cache[V]) Current() bool { return c.isCurrentAt(now()) }
+func (c *Cache[V]) Current() bool { return c.isVouchedAt(now()) && c.stream.current() }
 
 // Reason says why the cache is not current, such as "disconnected" or "no_relay". It is empty if the cache is current.
 func (c *Cache[V]) Reason() string {
@@ -159,6 +159,7 @@ func (c *Cache[V]) Stats() CacheStats {
 	c.store.mu.Lock()
 	defer c.store.mu.Unlock()
 	stats := c.store.stats
+	stats.Hits = c.store.entries.hits
 	stats.Entries = uint64(len(c.store.entries.byKey))
 	stats.Evictions = c.store.entries.evictions
 	stats.UnsentKeys = uint64(unsentKeys)
@@ -170,13 +171,25 @@ func (c *Cache[V]) Stats() CacheStats {
 func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 	began := now()
 	c.store.mu.Lock()
-	// It is checked under the lock, so that no flight begins after the cache was emptied for a doubt.
-	entry, flight := c.store.find(ctx, key, began, c.isCurrentAt(began))
-	if entry != nil {
-		c.store.mu.Unlock()
-		return entry.value, nil
+	access := c.accessAt(ctx, began)
+	if access == usesEntries {
+		if entry := c.store.entries.get(key, began); entry != nil {
+			c.store.mu.Unlock()
+			return entry.value, nil
+		}
 	}
-	return c.miss(ctx, flight)
+	return c.miss(ctx, c.store.miss(key, began, access))
+}
+
+// accessAt is called under the lock, so that no flight begins after the cache was emptied for a doubt.
+func (c *Cache[V]) accessAt(ctx context.Context, at instant) access {
+	switch {
+	case !c.isVouchedAt(at) || !c.stream.connection.Load().isCurrentAt(at):
+		return notCurrent
+	case runningLoaders.Load() > c.store.loaders && needsFreshLoad(ctx, &c.store):
+		return nested
+	}
+	return usesEntries
 }
 
 // miss is called under the lock, and releases it.
@@ -203,13 +216,15 @@ func (c *Cache[V]) GetMany(ctx context.Context, keys ...string) (map[string]V, e
 	r := newRead(&c.store)
 	began := now()
 	c.store.mu.Lock()
-	isCurrent := c.isCurrentAt(began)
+	access := c.accessAt(ctx, began)
 	for _, key := range keys {
-		if entry, flight := c.store.find(ctx, key, began, isCurrent); entry != nil {
-			r.found[key] = entry.value
-		} else {
-			r.join(flight)
+		if access == usesEntries {
+			if entry := c.store.entries.get(key, began); entry != nil {
+				r.found[key] = entry.value
+				continue
+			}
 		}
+		r.join(c.store.miss(key, began, access))
 	}
 	if err := r.complete(ctx, c.loadMany); err != nil {
 		return nil, err

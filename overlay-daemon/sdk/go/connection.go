@@ -76,8 +76,9 @@ func newConnection(lifetime context.Context, header http.Header, stamp instant) 
 
 func (c *connection) isOpen() bool { return c != nil && c.ctx.Err() == nil }
 
+// isCurrentAt is part of each cache hit. With a call of isOpen, it would be too large for the compiler to inline.
 func (c *connection) isCurrentAt(at instant) bool {
-	return c.isOpen() && at < instant(c.currentUntil.Load())
+	return c != nil && at < instant(c.currentUntil.Load()) && c.ctx.Err() == nil
 }
 
 // reason says in a word why the connection is not current. It is empty if the connection is current.

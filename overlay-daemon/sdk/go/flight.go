@@ -78,7 +78,7 @@ func (f *flight[V]) succeed(t *turn[V], value V) V {
 		f.store.remove(f.key)
 	}
 	if f.first == nil {
-		f.first = &loaded[V]{f.key, value, t.loadBegan}
+		f.first = &loaded[V]{key: f.key, value: value, began: t.loadBegan}
 		if f.isAttached() {
 			f.store.entries.add(f.first)
 		}

@@ -9,8 +9,6 @@ import (
 	"net/url"
 )
 
-func (c *Cache[V]) isCurrentAt(at instant) bool { return c.isVouchedAt(at) && c.stream.isCurrentAt(at) }
-
 func (c *Cache[V]) isVouchedAt(at instant) bool {
 	return !c.needsHeartbeats || at < instant(c.vouchedUntil.Load())
 }

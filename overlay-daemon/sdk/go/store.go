@@ -1,9 +1,6 @@
 package overlay
 
-import (
-	"context"
-	"sync"
-)
+import "sync"
 
 // A store has the entries of a cache, and the flights that fill them.
 type store[V any] struct {
@@ -20,23 +17,29 @@ type store[V any] struct {
 	stats CacheStats
 }
 
-// find is called under the lock. It counts the read, and returns the key's entry, or else the flight to join.
-func (s *store[V]) find(ctx context.Context, key string, at instant, isCurrent bool) (*loaded[V], *flight[V]) {
-	if !isCurrent {
+// An access says whether a read may use the entries, or why not.
+type access int
+
+const (
+	usesEntries access = iota
+	notCurrent
+	// The read is from within another cache's loader.
+	nested
+)
+
+// miss is called under the lock, for a read that has no entry. It counts the read, and returns the flight to join.
+func (s *store[V]) miss(key string, at instant, a access) *flight[V] {
+	switch a {
+	case notCurrent:
 		s.stats.Bypassed++
-		return nil, s.bypassFor(key, at)
-	}
-	if runningLoaders.Load() > s.loaders && needsFreshLoad(ctx, s) {
+		return s.bypassFor(key, at)
+	case nested:
 		s.stats.Bypassed++
 		s.remove(key)
-		return nil, s.flightFor(key, at)
+	case usesEntries:
+		s.stats.Misses++
 	}
-	if entry := s.entries.get(key, at); entry != nil {
-		s.stats.Hits++
-		return entry, nil
-	}
-	s.stats.Misses++
-	return nil, s.flightFor(key, at)
+	return s.flightFor(key, at)
 }
 
 // flightFor replaces a flight that is older than the ttl, whose result may have expired already.

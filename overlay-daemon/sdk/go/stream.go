@@ -47,9 +47,7 @@ func summarize(names []string) string {
 	return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), len(names)-maxNames)
 }
 
-func (s *stream) current() bool { return s.isCurrentAt(now()) }
-
-func (s *stream) isCurrentAt(at instant) bool { return s.connection.Load().isCurrentAt(at) }
+func (s *stream) current() bool { return s.connection.Load().isCurrentAt(now()) }
 
 // reason says in a word why the stream is not current. It is empty if the stream is current.
 func (s *stream) reason() string {

@@ -152,8 +152,8 @@ export class Cache<V> {
   get(key: string): Promise<V> {
     // With another type, no message could ever name the key.
     if (typeof key !== "string") return Promise.reject(new TypeError("the keys of a cache are strings"));
-    const found = this.#find(key, performance.now());
-    return found instanceof Flight ? this.#miss(found) : found;
+    const now = performance.now();
+    return this.#hit(key, now) ?? this.#miss(this.#flightFor(key, now));
   }
 
   /**
@@ -172,7 +172,7 @@ export class Cache<V> {
     }
 
     const now = performance.now();
-    const found = new Map(asked.map((key) => [key, this.#find(key, now)]));
+    const found = new Map(asked.map((key) => [key, this.#hit(key, now) ?? this.#flightFor(key, now)]));
     const flights = [...found.values()].filter((each) => each instanceof Flight);
     const loaded = await read(this.#store, flights, async (own) => checkValues(await loadMany(own)));
     for (const [key, each] of found) {
@@ -214,8 +214,16 @@ export class Cache<V> {
     return now < this.#vouchedUntil && this.#stream.isCurrentAt(now);
   }
 
-  /** Counts the read, and returns the key's entry, or the flight that the caller must join at once. */
-  #find(key: string, now: number): Promise<V> | Flight<V> {
+  #hit(key: string, now: number): Promise<V> | undefined {
+    const store = this.#store;
+    if (!this.#isCurrentAt(now) || needsFreshLoad(store)) return undefined;
+    const cached = store.entries.get(key, now);
+    if (cached) store.counts.hits++;
+    return cached;
+  }
+
+  /** Counts a read that had no hit, and returns the flight that the caller must join at once. */
+  #flightFor(key: string, now: number): Flight<V> {
     const store = this.#store;
     if (!this.#isCurrentAt(now)) {
       store.counts.bypassed++;
@@ -225,11 +233,6 @@ export class Cache<V> {
       store.counts.bypassed++;
       store.drop([key]);
       return store.flightFor(key, now);
-    }
-    const cached = store.entries.get(key, now);
-    if (cached) {
-      store.counts.hits++;
-      return cached;
     }
     store.counts.misses++;
     return store.flightFor(key, now);

@@ -4,6 +4,7 @@ import { randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
 import * as http from "node:http";
 import * as https from "node:https";
+import { urlToHttpOptions } from "node:url";
 import type { Connection } from "./connection.js";
 import { describe, OverlayError } from "./error.js";
 import { Receiver } from "./receiver.js";
@@ -43,6 +44,8 @@ export class Sidecar extends Transport {
   readonly isTokenRenewable: boolean;
   readonly isImmediate = false;
   readonly #url: URL;
+  /** An IPv6 address has no brackets here. */
+  readonly #hostname: http.RequestOptions["hostname"];
   readonly #readToken: () => string;
   /** Unlike the global agent, this one never uses a proxy. */
   readonly #agent: http.Agent;
@@ -63,6 +66,7 @@ export class Sidecar extends Transport {
     const tokenFile = options.tokenFile || process.env.OVERLAY_TOKEN_FILE || "";
     if (!token && !tokenFile) throw new TypeError("set OVERLAY_TOKEN_FILE, or pass tokenFile or token");
     this.#url = new URL(url);
+    this.#hostname = urlToHttpOptions(this.#url).hostname;
     // This also trims a byte order mark, with which some editors begin a file.
     this.#readToken = () => (token || readTokenFile(tokenFile)).trim();
     this.isTokenRenewable = !token;
@@ -102,7 +106,7 @@ export class Sidecar extends Transport {
         if (token.includes("\0")) throw new TokenError("the token seems to be UTF-16: save its file as UTF-8");
         if (!/^[!-~]+$/.test(token)) throw new TokenError("the token is empty, or has characters that no token has");
         const response = await this.#attempt(request, { ...headers, authorization: `Bearer ${token}` }, attempt);
-        for (const warning of response.head.headersDistinct["overlay-warning"] ?? []) this.warn(warning);
+        for (const warning of warningsOf(response.head)) this.warn(warning);
         if (isAnswer(response.head)) return response;
         status = response.head.statusCode ?? 0;
         detail = problemDetail(response);
@@ -145,7 +149,14 @@ export class Sidecar extends Transport {
     request.signal?.throwIfAborted();
     const sentAt = performance.now();
     const path = this.#url.pathname.replace(/\/+$/, "") + request.path;
-    const outgoing = this.#protocol.request(this.#url, { method: request.method, path, headers, agent: this.#agent });
+    const outgoing = this.#protocol.request({
+      hostname: this.#hostname,
+      port: this.#url.port,
+      method: request.method,
+      path,
+      headers,
+      agent: this.#agent,
+    });
     const abort = () => outgoing.destroy(new Error("timed out"));
     // These requests may have no deadline, and must not hang on one connection for ever.
     const longest = request.isStream || request.isBackground ? TIMEOUT : MAX_TIMER;
@@ -200,10 +211,19 @@ function readTokenFile(path: string): string {
   }
 }
 
-async function readBody(head: http.IncomingMessage): Promise<Buffer> {
-  const chunks: Buffer[] = [];
-  for await (const chunk of head) chunks.push(chunk as Buffer);
-  return Buffer.concat(chunks);
+/** `for await` would cost much of the request's CPU time. */
+function readBody(head: http.IncomingMessage): Promise<Buffer> {
+  return new Promise((resolve, reject) => {
+    const chunks: Buffer[] = [];
+    head.on("data", (chunk: Buffer) => chunks.push(chunk));
+    head.on("end", () => resolve(Buffer.concat(chunks)));
+    head.on("error", reject);
+  });
+}
+
+function warningsOf(head: http.IncomingMessage): string[] {
+  // Node.js builds `headersDistinct` at its first use.
+  return "overlay-warning" in head.headers ? (head.headersDistinct["overlay-warning"] ?? []) : [];
 }
 
 function isAnswer({ statusCode = 0, headers }: http.IncomingMessage): boolean {

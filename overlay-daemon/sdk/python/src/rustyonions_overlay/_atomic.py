@@ -42,10 +42,10 @@ def atomic_ordered_dict() -> OrderedDict[Any, Any]:
 
 
 class Counter:
-    """Without a GIL, `+=` would lose counts."""
+    """`next(counter.ticks)` adds one. Without a GIL, `+=` would lose counts."""
 
     def __init__(self) -> None:
-        self.increment = itertools.count().__next__
+        self.ticks = itertools.count()
         self._reads = 0
         self._lock = threading.RLock()
 
@@ -53,6 +53,6 @@ class Counter:
     def value(self) -> int:
         # The only way to read an `itertools.count` is to advance it.
         with self._lock:
-            value = self.increment() - self._reads
+            value = next(self.ticks) - self._reads
             self._reads += 1
         return value

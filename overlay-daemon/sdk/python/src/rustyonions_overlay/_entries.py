@@ -36,7 +36,6 @@ class Entries(Follower, Generic[V]):
         # Until when the last heartbeat counts.
         self._vouched_until = -math.inf if self._needs_heartbeats else math.inf
         self.store = Store[V](max_entries, ttl, lambda: self.current)
-        self._count_hit = self.store.hits.increment
         # From here on, the other caches of its client can find it.
         super().__init__(sidecar, [topic])
 
@@ -113,7 +112,7 @@ class Entries(Follower, Generic[V]):
         except KeyError:
             # It is absent, or has just been dropped or evicted.
             return None
-        self._count_hit()
+        next(store.hits.ticks)
         return entry
 
     def read(self, keys: list[str]) -> Read[V]:

@@ -56,7 +56,7 @@ class Store(Generic[V]):
             self._drops.add(token)
             if keys is None:
                 if self.entries:
-                    self.flushes.increment()
+                    next(self.flushes.ticks)
                 # Unlike `clear`, this is atomic even if values have finalizers.
                 self._flights = {}
                 self.entries = atomic_ordered_dict()

@@ -2,7 +2,6 @@
 
 import json
 import math
-import re
 from collections.abc import Sequence
 from numbers import Real
 from urllib.parse import quote
@@ -14,8 +13,11 @@ PACK = "application/vnd.rustyonions.overlay.pack+json"
 # The sidecar delivers JSON as Base64 if it has more than 63 levels, and a pack is one of them.
 _MAX_DEPTH = 62
 _ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"))
-_STRING = re.compile(rb'"[^"\\]*(?:\\.[^"\\]*)*"')
-_BEYOND_DOUBLE = re.compile(rb"\d{309}")
+_BEYOND_DOUBLE = b"0" * 309
+_DIGITS_TO_ZERO = bytes.maketrans(b"123456789", b"0" * 9)
+_BRACES_TO_BRACKETS = bytes.maketrans(b"{}", b"[]")
+# All bytes except quotes, brackets and braces.
+_NO_MARKS = bytes(range(256)).translate(None, b'"[]{}')
 
 
 def encode(data: object) -> tuple[bytes, str]:
@@ -35,15 +37,38 @@ def encode_json(data: object) -> bytes:
         raise ValueError(f"JSON may have at most {_MAX_DEPTH} levels") from None
     if len(body) <= 2 * _MAX_DEPTH:
         return body
-    structure = _STRING.sub(b"", body)
-    if _BEYOND_DOUBLE.search(structure):
+    if _has_long_number(body):
         raise ValueError("a number in JSON may have at most 308 digits")
-    depth = 0
-    for bracket in re.findall(rb"[][{}]", structure):
-        depth += 1 if bracket in b"[{" else -1
-        if depth > _MAX_DEPTH:
-            raise ValueError(f"JSON may have at most {_MAX_DEPTH} levels")
+    if _is_too_deep(body):
+        raise ValueError(f"JSON may have at most {_MAX_DEPTH} levels")
     return body
+
+
+def _without_escaped_quotes(body: bytes) -> bytes:
+    """In the result, each quote begins or ends a string."""
+    return body.replace(b"\\\\", b"").replace(b'\\"', b"") if b"\\" in body else body
+
+
+def _outside_strings(text: bytes) -> bytes:
+    return b"".join(text.split(b'"')[::2])
+
+
+def _has_long_number(body: bytes) -> bool:
+    zeroed = body.translate(_DIGITS_TO_ZERO)
+    return _BEYOND_DOUBLE in zeroed and _BEYOND_DOUBLE in _outside_strings(_without_escaped_quotes(zeroed))
+
+
+def _is_too_deep(body: bytes) -> bool:
+    """A loop over the brackets, or a regular expression, would take longer than the encoding itself."""
+    marks = _without_escaped_quotes(body).translate(_BRACES_TO_BRACKETS, _NO_MARKS)
+    # Most strings have no brackets, and are empty by now.
+    brackets = _outside_strings(marks.replace(b'""', b""))
+    for _ in range(_MAX_DEPTH):
+        if not brackets:
+            break
+        # This removes one level.
+        brackets = brackets.replace(b"[]", b"")
+    return bool(brackets)
 
 
 def plain(name: str) -> str:

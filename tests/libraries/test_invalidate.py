@@ -87,6 +87,16 @@ def test_a_caller_does_not_fail_because_another_has_run_out_of_time(writer, rela
     until(lambda: set(witness.invalidated()) == {"hasty", "patient"})
 
 
+def test_a_request_that_outlasts_its_caller_is_published_once(writer, relay, witness):
+    loss = relay.lose_next_answer()
+    writer.failure("invalidate", keys=["a"], timeout=0.5)
+    assert loss.has_answered.wait(DEADLINE)
+    loss.may_break.set()
+    writer.call("invalidate", keys=["b"], timeout=DEADLINE)
+    until(lambda: "b" in witness.invalidated())
+    assert witness.invalidated() == ["a", "b"]
+
+
 @pytest.mark.parametrize("refusal", [INVALID, REFUSED])
 def test_a_refused_invalidation_is_not_sent_again(writer, relay, witness, refusal):
     relay.faults.append(refusal)

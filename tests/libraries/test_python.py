@@ -1,5 +1,7 @@
 """What only Python has: forks, threads and tasks that are interrupted anywhere, and enums that are strings."""
 
+import signal
+
 import pytest
 from app import HERE, PYTHON, stored
 from mesh import DEADLINE, until
@@ -65,6 +67,23 @@ def test_invalidate_works_at_exit_where_no_threads_can_start(world, sidecar, nam
     witness = sidecar.witness(name)
     run(world, sidecar, "process.py", "invalidates_at_exit", name)
     assert until(witness.invalidated) == ["a"]
+
+
+def test_an_invalidation_that_is_accepted_at_once_needs_no_thread(world, sidecar, name):
+    run(world, sidecar, "process.py", "invalidates_without_a_thread", name)
+
+
+@pytest.mark.parametrize(("action", "keys"), [("raises", ["a"]), ("invalidates", ["a", "b"]), ("closes", ["a"])])
+def test_a_signal_handler_may_interrupt_an_invalidation(world, sidecar, relay, name, action, keys):
+    """The first request never reaches the sidecar."""
+    witness = sidecar.witness(name)
+    delay = relay.delay_next_request()
+    command = [PYTHON, HERE / "apps" / "process.py", f"is_interrupted_by_a_handler_that_{action}", name]
+    process = world.process(command, relay)
+    assert delay.has_arrived.wait(DEADLINE)
+    process.send_signal(signal.SIGUSR1)
+    assert process.wait(DEADLINE) == 0, process.log()
+    until(lambda: witness.invalidated() == keys)
 
 
 def test_a_child_of_multiprocessing_sends_its_keys_when_it_ends(world, relay, name):

@@ -4,8 +4,10 @@ import asyncio
 import atexit
 import contextlib
 import logging
+import math
 import multiprocessing
 import os
+import signal
 import socket
 import sys
 import threading
@@ -87,6 +89,43 @@ def invalidates_at_exit(name):
     cache = Client().cache(name, str)
     atexit.register(cache.invalidate, "a")
     atexit.register(setattr, threading.Thread, "start", refuse)
+
+
+def invalidates_without_a_thread(name):
+    Client().cache(name, str).invalidate("a")
+    assert threading.active_count() == 1
+
+
+def is_interrupted_by_a_handler_that_raises(name):
+    def give_up(*_):
+        raise LookupError
+
+    signal.signal(signal.SIGUSR1, give_up)
+    try:
+        Client().cache(name, str).invalidate("a", timeout=math.inf)
+    except LookupError:
+        return
+    sys.exit("the handler's exception is lost")
+
+
+def is_interrupted_by_a_handler_that_invalidates(name):
+    def end(*_):
+        cache.invalidate("b")
+        os._exit(0)
+
+    cache = Client().cache(name, str)
+    signal.signal(signal.SIGUSR1, end)
+    cache.invalidate("a", timeout=math.inf)
+
+
+def is_interrupted_by_a_handler_that_closes(name):
+    def end(*_):
+        client.close()
+        os._exit(0)
+
+    client = Client()
+    signal.signal(signal.SIGUSR1, end)
+    client.cache(name, str).invalidate("a", timeout=math.inf)
 
 
 def fails_to_invalidate_in_a_child(name):

@@ -164,7 +164,7 @@ class _BaseCache(Generic[V]):
     def _until_current(self, wake: Wake, timeout: float) -> Sleeps[None]:
         return self._entries.get().until_current("cache", wake, timeout)
 
-    def _invalidate(self, keys: Sequence[str] | None, wake: Wake, timeout: float) -> Sleeps[None]:
+    def _invalidate(self, keys: Sequence[str] | None, wake: Wake, timeout: float, *, may_block: bool) -> Sleeps[None]:
         """None stands for all keys."""
         if keys is not None:
             keys = [_checked_key(key, ": pass several as separate arguments, as in invalidate(*keys)") for key in keys]
@@ -172,7 +172,7 @@ class _BaseCache(Generic[V]):
         for part in self._sidecar.parts():
             if isinstance(part, Entries) and matches(self._topic, [part.topic]):
                 part.store.drop(keys)
-        return self._outbox.get().send(keys, wake, timeout)
+        return self._outbox.get().send(keys, wake, timeout, may_block=may_block)
 
 
 class Cache(_BaseCache[V]):
@@ -233,11 +233,11 @@ class Cache(_BaseCache[V]):
 
         If it raises OverlayError, the cache goes on sending the keys, unless the status is 400 or 403.
         """
-        block(lambda wake: self._invalidate(keys, wake, timeout))
+        block(lambda wake: self._invalidate(keys, wake, timeout, may_block=True))
 
     def clear(self, *, timeout: float = TIMEOUT) -> None:
         """Does what `invalidate` does, for all keys."""
-        block(lambda wake: self._invalidate(None, wake, timeout))
+        block(lambda wake: self._invalidate(None, wake, timeout, may_block=True))
 
     def wait_until_current(self, timeout: float = TIMEOUT) -> None:
         """Raises OverlayError, with the reason, if the cache is closed or is not current within `timeout` seconds."""
@@ -300,11 +300,11 @@ class AsyncCache(_BaseCache[V]):
 
         If it raises OverlayError or is cancelled, the cache goes on sending the keys, unless the status is 400 or 403.
         """
-        await suspend(lambda wake: self._invalidate(keys, wake, timeout))
+        await suspend(lambda wake: self._invalidate(keys, wake, timeout, may_block=False))
 
     async def clear(self, *, timeout: float = TIMEOUT) -> None:
         """Does what `invalidate` does, for all keys."""
-        await suspend(lambda wake: self._invalidate(None, wake, timeout))
+        await suspend(lambda wake: self._invalidate(None, wake, timeout, may_block=False))
 
     async def wait_until_current(self, timeout: float = TIMEOUT) -> None:
         """Raises OverlayError, with the reason, if the cache is closed or is not current within `timeout` seconds."""

@@ -303,6 +303,9 @@ class InMemorySidecar(Sidecar):
     def send(self, request: Request) -> Response:
         return self._open_exchange().answer(request)
 
+    def send_once(self, request: Request, deadline: float) -> Response:
+        return self.send(request)
+
     async def send_async(self, request: Request) -> Response:
         # Other tasks get their turn, as during a real request.
         await asyncio.sleep(0)

@@ -13,7 +13,7 @@ from json.encoder import encode_basestring
 from ._encoding import JSON, segment
 from ._process import PerProcess
 from ._publisher import publish_request
-from ._sidecar import REFUSAL_PAUSE, ForkError, OverlayError, Request, Sidecar
+from ._sidecar import REFUSAL_PAUSE, ForkError, OverlayError, Request, Sidecar, new_idempotency_key
 from ._waiting import Sleeps, Wake, block
 from ._worker import Worker
 
@@ -24,6 +24,8 @@ _MESSAGE_BYTES = 256 << 10
 _CLEAR = b'{"clear":true}'
 # Closing a client, or the end of the program, waits for so long for the invalidations of all caches.
 _FLUSH_TIMEOUT = 5.0
+# As a sender, the outbox's own thread. No thread has this identifier.
+_WORKER = 0
 
 
 @dataclass(eq=False, slots=True)
@@ -42,6 +44,8 @@ class _Message:
     size: int = 1
     is_clear: bool = False
     calls: set[_Call] = field(default_factory=set)
+    idempotency_key: str = field(default_factory=new_idempotency_key)
+    next_attempt: float = 0.0
 
     def body(self) -> bytes:
         return _CLEAR if self.is_clear else b"[%b]" % b",".join(self.keys)
@@ -54,8 +58,10 @@ class _Message:
 class Outbox:
     """Packs the keys of one cache into messages, and sends one at a time until it is accepted or refused for good.
 
-    Beyond its bounds, one message that empties the other caches takes the place of the keys. Its thread runs only while
-    there is something to send, and delays the end of the process by at most 5 s. It belongs to one process.
+    Beyond its bounds, one message that empties the other caches takes the place of the keys. It belongs to one process.
+
+    Waking a thread costs more than a request. So a caller that finds the outbox idle makes the first attempt itself, if
+    it may block. The outbox's thread makes all others, and delays the end of the process by at most 5 s.
     """
 
     def __init__(self, sidecar: Sidecar, topic: str) -> None:
@@ -70,26 +76,33 @@ class Outbox:
         self._queue: deque[_Message] = deque()
         self._queued_keys: dict[bytes, _Message] = {}
         self._worker = Worker("overlay-invalidations")
-        self._is_running = False
+        # Who sends: `_WORKER`, or the identifier of a caller's thread.
+        self._sender: int | None = None
         # Why the message in flight has not been accepted so far.
         self._failure: OverlayError | None = None
         self._flushes: set[Wake] = set()
         self._closed = threading.Event()
         sidecar.adopt(self)
 
-    def send(self, keys: Sequence[str] | None, wake: Wake, timeout: float) -> Sleeps[None]:
+    def send(self, keys: Sequence[str] | None, wake: Wake, timeout: float, *, may_block: bool) -> Sleeps[None]:
         """Queues keys, or all for None, and waits until the mesh has accepted them. A failure leaves them queued."""
         deadline = time.monotonic() + timeout
         encoded = None if keys is None else [encode_basestring(key).encode() for key in keys]
         call = _Call(wake)
         try:
-            with self._lock:
-                if self._closed.is_set() or self._sidecar.is_closed:
-                    raise OverlayError("the client is closed")
-                self._add(encoded, call)
-                has_thread = self._start()
-            if not has_thread:
-                self._run(deadline)
+            try:
+                with self._lock:
+                    if self._closed.is_set() or self._sidecar.is_closed:
+                        raise OverlayError("the client is closed")
+                    self._add(encoded, call)
+                    message = self._next(threading.get_ident(), deadline) if may_block else None
+                if message:
+                    self._attempt(message, deadline)
+            finally:
+                # A signal handler may have raised.
+                has_sender = self._hand_over()
+            if not has_sender:
+                self._run(threading.get_ident(), deadline)
             while True:
                 with self._lock:
                     if call.error:
@@ -113,7 +126,8 @@ class Outbox:
     def until_empty(self, wake: Wake, deadline: float) -> Sleeps[None]:
         self._flushes.add(wake)
         try:
-            while self._is_running and (remaining := deadline - time.monotonic()) > 0:
+            self._hand_over()
+            while self._sender is not None and (remaining := deadline - time.monotonic()) > 0:
                 yield remaining
         finally:
             self._flushes.discard(wake)
@@ -173,46 +187,83 @@ class Outbox:
             self._queued_keys.clear()
         return self._queue[0]
 
-    def _start(self) -> bool:
-        """Returns false if the caller must send for itself."""
-        if self._is_running:
-            return True
-        self._is_running = True
-        _sending.get().add(self)
-        return self._worker.submit(lambda: self._run(math.inf))
+    def _may_send(self, sender: int) -> bool:
+        """A signal handler takes over from the call that it has interrupted, for which it would wait in vain."""
+        return self._sender in (None, sender) and not self._worker.is_inherited
 
-    def _run(self, deadline: float) -> None:
-        while not self._worker.is_inherited and (message := self._next(deadline)):
-            try:
-                self._sidecar.read_json(self._sidecar.send(self._request(message, deadline)))
-            except ForkError:
-                return
-            except OverlayError as error:
-                self._handle_failure(message, error)
-            except Exception as error:
-                self._handle_failure(message, OverlayError(f"the answer is not a sidecar's: {error}", None, True))
-            else:
-                self._handle_accepted(message)
+    def _set_sender(self, sender: int | None) -> None:
+        self._sender = sender
+        if sender is not None:
+            _sending.get().add(self)
+            return
+        _sending.get().discard(self)
         for wake in self._flushes.copy():
             wake()
 
-    def _next(self, deadline: float) -> _Message | None:
+    def _hand_over(self) -> bool:
+        """Leaves what is unsent to the outbox's thread. Returns false if the caller must send it."""
         with self._lock:
+            if not self._may_send(threading.get_ident()):
+                return True
+            if not (self._in_flight or self._queue):
+                self._set_sender(None)
+                return True
+            self._set_sender(_WORKER)
+            has_thread = self._worker.submit(lambda: self._run(_WORKER, math.inf))
+            if not has_thread:
+                self._set_sender(None)
+            return has_thread
+
+    def _run(self, sender: int, deadline: float) -> None:
+        while message := self._next(sender, deadline):
+            pause = min(message.next_attempt, deadline) - time.monotonic()
+            if pause > 0:
+                self._closed.wait(pause)
+                continue
+            try:
+                self._attempt(message, deadline)
+            except ForkError:
+                return
+            except Exception as error:
+                self._handle_failure(message, _foreign_answer(error))
+
+    def _next(self, sender: int, deadline: float) -> _Message | None:
+        """Returns the message that this sender must send. Nobody else sends until it gets None, or hands over."""
+        with self._lock:
+            if not self._may_send(sender):
+                return None
             if not self._in_flight and self._queue:
                 self._in_flight = self._queue.popleft()
                 for key in self._in_flight.keys:
                     # The halves of a message are not listed, and their keys may be queued again.
                     if self._queued_keys.get(key) is self._in_flight:
                         del self._queued_keys[key]
-            self._is_running = bool(self._in_flight) and time.monotonic() < deadline and not self._sidecar.is_closed
-            if not self._is_running:
-                _sending.get().discard(self)
-            return self._in_flight if self._is_running else None
+            goes_on = bool(self._in_flight) and time.monotonic() < deadline and not self._sidecar.is_closed
+            self._set_sender(sender if goes_on else None)
+            return self._in_flight if goes_on else None
 
-    def _request(self, message: _Message, deadline: float) -> Request:
-        request = publish_request(self._topic, message.body(), JSON, {}, deadline - time.monotonic())
+    def _attempt(self, message: _Message, deadline: float) -> None:
+        """The deadline ends only this attempt, and fails no call."""
+        try:
+            outcome = self._sidecar.send_once(self._request(message), deadline)
+            if isinstance(outcome, float):
+                message.next_attempt = time.monotonic() + outcome
+                return
+            self._sidecar.read_json(outcome)
+        except ForkError:
+            raise
+        except OverlayError as error:
+            self._handle_failure(message, error)
+        except ValueError as error:
+            self._handle_failure(message, _foreign_answer(error))
+        else:
+            self._handle_accepted(message)
+
+    def _request(self, message: _Message) -> Request:
+        request = publish_request(self._topic, message.body(), JSON, {}, math.inf)
         request.closed = self._closed
         request.on_retry = self._note_failure
+        request.idempotency_key = message.idempotency_key
         return request
 
     def _note_failure(self, error: OverlayError) -> None:
@@ -220,6 +271,8 @@ class Outbox:
 
     def _handle_accepted(self, message: _Message) -> None:
         with self._lock:
+            if message is not self._in_flight:
+                return
             self._in_flight = None
             self._failure = None
             calls = list(message.calls)
@@ -230,7 +283,8 @@ class Outbox:
         is_too_large = error.status == 413 and not message.is_clear
         is_final = error.status in (400, 403)
         with self._lock:
-            if self._closed.is_set():
+            # The outbox is closed, or a signal handler has taken over.
+            if message is not self._in_flight:
                 return
             if is_too_large:
                 self._split(message)
@@ -241,6 +295,9 @@ class Outbox:
                 for unsent in self._messages():
                     self._fail(unsent, OverlayError(error.detail, error.status, maybe_accepted=True))
                 self._failure = error
+                message.next_attempt = time.monotonic() + REFUSAL_PAUSE
+                # The sidecar may remember its answer to the old key.
+                message.idempotency_key = new_idempotency_key()
             if is_too_large or is_final:
                 self._in_flight = None
                 self._failure = None
@@ -248,7 +305,6 @@ class Outbox:
             self._sidecar.warn(f"invalidations on {self._topic} are refused: {error}")
         elif not is_too_large:
             self._sidecar.warn(f"trying again to invalidate on {self._topic}: {error}")
-            self._closed.wait(REFUSAL_PAUSE)
 
     def _split(self, message: _Message) -> None:
         """A mesh or a proxy may accept less than the sidecar's usual limit."""
@@ -267,6 +323,10 @@ class Outbox:
             # Each caller gets an exception of its own, since raising one changes it.
             call.error = call.error or OverlayError(error.detail, error.status, error.maybe_accepted)
             call.wake()
+
+
+def _foreign_answer(error: Exception) -> OverlayError:
+    return OverlayError(f"the answer is not a sidecar's: {error}", None, True)
 
 
 def flush(outboxes: Sequence[Outbox], wake: Wake) -> Sleeps[None]:

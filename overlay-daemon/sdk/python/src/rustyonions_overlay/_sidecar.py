@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import math
 import os
 import re
 import ssl
@@ -70,6 +71,12 @@ class Request:
     on_retry: Callable[[OverlayError], None] | None = None
     # Whether a stream's reader never runs the application's code, so that a writer in memory can wait for it.
     is_read_promptly: bool = False
+    # A write without one gets a new key each time that it is passed to the client.
+    idempotency_key: str | None = None
+
+
+def new_idempotency_key() -> str:
+    return os.urandom(16).hex()
 
 
 class _Part(Protocol):
@@ -140,6 +147,11 @@ class Sidecar:
 
     def send(self, request: Request) -> Response:
         return self._send(_Attempts(self, request, is_stream=False)).response
+
+    def send_once(self, request: Request, deadline: float) -> Response | float:
+        """Makes one attempt, which ends at the deadline. Returns the answer, or the pause before the next attempt."""
+        outcome = complete(_Attempts(self, request, is_stream=False).make(self._resources.get().pool, deadline))
+        return outcome.response if isinstance(outcome, _Answer) else outcome
 
     async def send_async(self, request: Request) -> Response:
         answer = await self._send_async(_Attempts(self, request, is_stream=False))
@@ -222,18 +234,18 @@ class _Attempts:
         self._pid = os.getpid()
         self.last_began = time.monotonic()
         self._deadline = self.last_began + request.timeout
-        self._idempotency_key = None if request.method == "GET" else os.urandom(16).hex()
+        self._idempotency_key = None if request.method == "GET" else request.idempotency_key or new_idempotency_key()
         self._token = ""
         self._maybe_accepted = False
         self._status: int | None = None
         self._detail = ""
 
-    async def make(self, pool: Pool) -> _Answer | float:
-        """Makes one attempt. Returns the answer, or the pause before the next."""
+    async def make(self, pool: Pool, deadline: float = math.inf) -> _Answer | float:
+        """Makes one attempt, which may have a deadline of its own. Returns the answer, or the pause before the next."""
         self.last_began = time.monotonic()
         self._check_open()
         try:
-            answer = await self._exchange(pool, self._encode())
+            answer = await self._exchange(pool, self._encode(), min(deadline, self._deadline))
             pause = self._handle_response(answer.response)
         except OSError as error:
             return self._handle_no_answer(error)
@@ -247,8 +259,8 @@ class _Attempts:
             headers["Idempotency-Key"] = self._idempotency_key
         return self._sidecar.address.encode_request(request.method, request.path, headers, request.body)
 
-    async def _exchange(self, pool: Pool, encoded: bytes) -> _Answer:
-        channel = await pool.take(self._deadline)
+    async def _exchange(self, pool: Pool, encoded: bytes, deadline: float) -> _Answer:
+        channel = await pool.take(deadline)
         try:
             # A greenlet may have been forked while it looked the address up.
             self._check_open()
@@ -256,7 +268,7 @@ class _Attempts:
             pool.discard(channel)
             raise
         try:
-            response = await channel.exchange(encoded, self._deadline, is_stream=self._is_stream)
+            response = await channel.exchange(encoded, deadline, is_stream=self._is_stream)
         except BaseException:
             pool.discard(channel)
             if self._idempotency_key:

@@ -1,4 +1,4 @@
-"""The second table: large values and objects over HTTP, a replay, and a folder, beside Redis or rsync.
+"""The last rows of the table: large values and objects over HTTP, a replay, and a folder, beside Redis or rsync.
 
 The servers do most of this work. So the figures are wall times, and the CPU time of all programs together.
 """
@@ -12,6 +12,7 @@ import random
 import resource
 import statistics
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -19,7 +20,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-HEADER = "| work | peer | wall ms for each | ÷ peer | CPU ms for each | ÷ peer |\n| --- | --- | --- | --- | --- | --- |"
+TITLES = ["With the servers", "Peer", "Wall time", "÷ peer", "CPU time of all programs", "÷ peer"]
 DEADLINE = 60
 
 
@@ -36,6 +37,7 @@ class Side:
 
 @dataclass
 class Comparison:
+    label: str
     ours: Side
     peer: str
     theirs: Side
@@ -81,8 +83,10 @@ class Setting:
         self.stack.callback(process.terminate)
         return process.pid
 
-    def beside_redis(self, ours: Callable[[], object], theirs: Callable[[], object], count: int = 1) -> Comparison:
-        return Comparison(Side(ours, mesh_pids()), "Redis", Side(theirs, [self.redis_pid]), count)
+    def beside_redis(
+        self, label: str, ours: Callable[[], object], theirs: Callable[[], object], count: int = 1
+    ) -> Comparison:
+        return Comparison(label, Side(ours, mesh_pids()), "Redis", Side(theirs, [self.redis_pid]), count)
 
 
 def cpu_seconds(pid: int) -> float:
@@ -106,8 +110,12 @@ def command(words: list[str | Path]) -> Callable[[], object]:
     return lambda: subprocess.run(words, check=True, capture_output=True, timeout=DEADLINE)
 
 
+def subject(path: str, size: int) -> str:
+    return f"{'an object' if path == '/objects' else 'a value'} of {size:,} bytes"
+
+
 def writes(setting: Setting, path: str, size: int) -> Comparison:
-    count = setting.scaled(50)
+    count = setting.scaled(200)
     request = setting.http()
     redis = setting.redis()
     rest = random.randbytes(size - 8)
@@ -116,6 +124,7 @@ def writes(setting: Setting, path: str, size: int) -> Comparison:
         return (random.randbytes(8) + rest for _ in range(count))
 
     return setting.beside_redis(
+        f"HTTP: write {subject(path, size)}",
         lambda: [request("PUT", path, content) for content in contents()],
         lambda: [redis.set(path, content) for content in contents()],
         count,
@@ -134,7 +143,10 @@ def reads(setting: Setting, path: str, size: int) -> Comparison:
         redis.set(paths[-1], content)
     order = paths * setting.scaled(3)
     return setting.beside_redis(
-        lambda: [request("GET", each, None) for each in order], lambda: [redis.get(each) for each in order], len(order)
+        f"HTTP: read {subject(path, size)}",
+        lambda: [request("GET", each, None) for each in order],
+        lambda: [redis.get(each) for each in order],
+        len(order),
     )
 
 
@@ -150,7 +162,7 @@ def large_list(setting: Setting) -> Comparison:
     def list_ours() -> None:
         assert len(client.list("large/*", timeout=DEADLINE).values) == keys
 
-    return setting.beside_redis(list_ours, lambda: redis.hgetall("large"))
+    return setting.beside_redis(f"Python: list {keys} values of 70 kB", list_ours, lambda: redis.hgetall("large"))
 
 
 def replay(setting: Setting) -> Comparison:
@@ -159,6 +171,7 @@ def replay(setting: Setting) -> Comparison:
     setting.publish("wanted", 1)
     setting.redis().xadd("wanted", {"data": "x" * 100})
     return setting.beside_redis(
+        f"`sub`: replay a message behind {setting.scaled(30_000):,} others",
         command(daemon("sub", "wanted", "--since", "1h", "--count", "1")),
         command(["redis-cli", "-h", "127.0.0.1", "-p", os.environ["REDIS_PORT"], "XRANGE", "wanted", "-", "+"]),
     )
@@ -197,7 +210,8 @@ def change(setting: Setting) -> Comparison:
         wait_for_follower()
 
     rsync()
-    return Comparison(Side(edit, pids + mesh_pids(), settle), "rsync", Side(rsync, [], settle))
+    label = f"`sync --watch`: one edit among {setting.scaled(5000):,} files"
+    return Comparison(label, Side(edit, pids + mesh_pids(), settle), "rsync", Side(rsync, [], settle))
 
 
 ROWS: dict[str, Callable[[Setting], Comparison]] = {
@@ -227,13 +241,27 @@ def measure(side: Side) -> tuple[float, float]:
     return time.monotonic() - began, cpu() - cpu_before
 
 
-def print_row(setting: Setting, name: str, rounds: int) -> None:
+def duration(seconds: float) -> str:
+    """It has two significant digits."""
+    rounded = float(f"{seconds:.2g}")
+    if rounded >= 1:
+        return f"{rounded:g} s"
+    return f"{rounded * 1e3:g} ms" if rounded >= 1e-3 else f"{rounded * 1e6:g} µs"
+
+
+def ratio(ours: float, theirs: float) -> str:
+    return f"{ours / theirs:.{1 if ours < 10 * theirs else 0}f}"
+
+
+def measure_row(setting: Setting, name: str, rounds: int) -> list[str]:
+    """Returns a cell for each of `TITLES`."""
     with setting.stack:
         row = ROWS[name](setting)
         # The first round only warms up.
         figures = [[measure(row.ours), measure(row.theirs)] for _ in range(1 + rounds)][1:]
-    cells = [name, row.peer]
+    cells = [row.label, row.peer]
     for kind in range(2):
         ours, theirs = (statistics.median(each[side][kind] for each in figures) for side in range(2))
-        cells += [f"{ours / row.count * 1e3:,.2f}", f"{ours / theirs:.1f}"]
-    print(f"| {' | '.join(cells)} |", flush=True)
+        cells += [duration(ours / row.count), ratio(ours, theirs)]
+    print(f"{name}: {', '.join(cells[2:])}", file=sys.stderr)
+    return cells

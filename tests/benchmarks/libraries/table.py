@@ -4,7 +4,7 @@ Each library has a *worker*, a program with a client for each system. It reads j
 members of `Job`, and prints a line after each. This program measures the worker's CPU time around a job, so the
 servers' work doesn't count. A second worker for Go, the *feeder*, writes what the others read.
 
-The worker for Rust is in `tests/benchmarks/peers`. interfaces.py has a second table.
+The worker for Rust is in `tests/benchmarks/peers`. interfaces.py has the last rows of the table.
 """
 
 import argparse
@@ -26,6 +26,7 @@ from pathlib import Path
 
 import interfaces
 
+LIBRARIES = {"threads": "Python", "asyncio": "Python, asyncio", "node": "Node.js", "go": "Go", "rust": "Rust"}
 SYSTEMS = ["overlay", "redis", "nats"]
 # What NATS has no counterpart for. Its client for Python needs asyncio, too.
 NOT_IN_NATS = {"list", "replay", "miss", "invalidate"}
@@ -53,6 +54,8 @@ class Job:
 
 @dataclass(frozen=True)
 class Row:
+    # What the table calls it. It may name `size`, `lanes` and `keys`.
+    label: str
     op: str
     count: int
     # The size of the data. Without one, it is a record of 100 bytes.
@@ -63,30 +66,44 @@ class Row:
     # How the feeder sends the events that a subscription receives.
     sent_by: str = "publish"
 
+    def scaled(self, scale: float) -> "Row":
+        return replace(
+            self,
+            count=max(round(self.count * scale), self.lanes),
+            json_bytes=round(self.json_bytes * scale),
+            raw_bytes=round(self.raw_bytes * scale),
+            keys=round(self.keys * scale) or self.keys,
+        )
+
+    def __str__(self) -> str:
+        size = self.json_bytes or self.raw_bytes
+        text = f"{size / 1e6:.3g} MB" if size >= 1e6 else f"{size / 1e3:.3g} kB"
+        return self.label.format(size=text, lanes=self.lanes, keys=f"{self.keys:,}")
+
 
 ROWS = {
-    "publish": Row("publish", 500),
-    "publish-64": Row("publish", 1024, lanes=64),
-    "publish-500k-json": Row("publish", 6, json_bytes=500_000),
-    "publisher": Row("burst", 5000),
-    "receive": Row("receive", 3000),
-    "receive-packs": Row("receive", 10_000, sent_by="burst"),
-    "receive-500k-json": Row("receive", 6, json_bytes=500_000),
-    "receive-500k-bytes": Row("receive", 6, raw_bytes=500_000),
-    "replay": Row("replay", 3000),
-    "set": Row("set", 500),
-    "set-5m-bytes": Row("set", 2, raw_bytes=5_000_000),
-    "set-5m-json": Row("set", 2, json_bytes=5_000_000),
-    "get": Row("get", 500),
-    "get-5m": Row("get", 3, raw_bytes=5_000_000),
-    "list-10": Row("list", 100, keys=10),
-    "list-20k": Row("list", 1, keys=20_000),
-    "watch-10": Row("watch", 20, keys=10),
-    "watch-20k": Row("watch", 1, keys=20_000),
-    "cache-miss": Row("miss", 20_000),
-    "cache-invalidate": Row("invalidate", 500),
+    "publish": Row("publish", "publish", 2000),
+    "publish-64": Row("publish, {lanes} at once", "publish", 2000, lanes=64),
+    "publish-500k-json": Row("publish {size} of JSON", "publish", 12, json_bytes=500_000),
+    "publisher": Row("publish an event of a burst", "burst", 5000),
+    "receive": Row("receive", "receive", 3000),
+    "receive-packs": Row("receive an event of a burst", "receive", 10_000, sent_by="burst"),
+    "receive-500k-json": Row("receive {size} of JSON", "receive", 6, json_bytes=500_000),
+    "receive-500k-bytes": Row("receive {size} of bytes", "receive", 6, raw_bytes=500_000),
+    "replay": Row("replay a message", "replay", 3000),
+    "set": Row("set", "set", 2000),
+    "set-5m-bytes": Row("set {size} of bytes", "set", 3, raw_bytes=5_000_000),
+    "set-5m-json": Row("set {size} of JSON", "set", 2, json_bytes=5_000_000),
+    "get": Row("get", "get", 2000),
+    "get-5m": Row("get {size} of bytes", "get", 6, raw_bytes=5_000_000),
+    "list-10": Row("list {keys} values", "list", 500, keys=10),
+    "list-20k": Row("list {keys} values", "list", 1, keys=20_000),
+    "watch-10": Row("open a watch of {keys} values", "watch", 50, keys=10),
+    "watch-20k": Row("open a watch of {keys} values", "watch", 1, keys=20_000),
+    "cache-miss": Row("cache miss, without the load", "miss", 20_000),
+    "cache-invalidate": Row("invalidate", "invalidate", 2000),
     # The whole process: its start, the import, and one message.
-    "first-call": Row("first-call", 1),
+    "first-call": Row("start a program and publish", "first-call", 1),
 }
 
 
@@ -118,20 +135,19 @@ class Worker:
 
 
 class Bench:
-    def __init__(self, folder: Path, feeder: Worker, scale: float) -> None:
+    def __init__(self, folder: Path, feeder: Worker) -> None:
         self._folder = folder
         self._feeder = feeder
-        self._scale = scale
         self._names = (f"n{number}" for number in itertools.count())
         self._fed: dict[tuple[Row, str], Job] = {}
 
     def measure(self, worker: Worker, row: Row, system: str) -> float:
-        """Returns the CPU microseconds for each call or event."""
+        """Returns the CPU seconds for each call or event."""
         job = self._prepare(row, system)
         if row.op == "first-call":
             with contextlib.closing(Worker(worker.command)) as fresh:
                 fresh.run(replace(job, op="publish"))
-                return fresh.cpu_seconds() * 1e6
+                return fresh.cpu_seconds()
         if row.op in ("miss", "invalidate"):
             worker.run(replace(job, op="open-cache"))
         if row.op == "receive":
@@ -142,23 +158,21 @@ class Bench:
             with worker.stopped():
                 self._feeder.run(replace(job, op=row.sent_by, lanes=min(job.count, 6)))
         worker.run(job)
-        return (worker.cpu_seconds() - before) / job.count * 1e6
+        return (worker.cpu_seconds() - before) / job.count
 
     def forget_histories(self) -> None:
         """The mesh keeps messages for only two minutes, so each library replays new ones."""
         self._fed = {key: job for key, job in self._fed.items() if job.op != "replay"}
 
     def publish(self, topic: str, count: int) -> None:
-        self._feeder.run(Job("publish", "overlay", topic, self._file(Row("publish", count)), count, min(count, 16)))
+        self._feeder.run(Job("publish", "overlay", topic, self._file(ROWS["publish"]), count, min(count, 16)))
 
     def _prepare(self, row: Row, system: str) -> Job:
         if fed := self._fed.get((row, system)):
             return fed
-        count = max(round(row.count * self._scale), row.lanes)
-        keys = round(row.keys * self._scale) or row.keys
-        job = Job(row.op, system, next(self._names), self._file(row), count, row.lanes, keys)
+        job = Job(row.op, system, next(self._names), self._file(row), row.count, row.lanes, row.keys)
         if feed := FEEDS.get(row.op):
-            writes = {"set": 1, "fill": keys, "append": count}[feed]
+            writes = {"set": 1, "fill": row.keys, "append": row.count}[feed]
             self._feeder.run(replace(job, op=feed, count=writes, lanes=min(writes, 16)))
             self._fed[row, system] = job
         return job
@@ -166,9 +180,9 @@ class Bench:
     def _file(self, row: Row) -> str:
         file = self._folder / f"data-{row.json_bytes}-{row.raw_bytes}"
         if row.raw_bytes:
-            file.write_bytes(b"x" + random.randbytes(round(row.raw_bytes * self._scale)))
+            file.write_bytes(b"x" + random.randbytes(row.raw_bytes))
         else:
-            items = [record(number) for number in range(round(row.json_bytes * self._scale / 100))]
+            items = [record(number) for number in range(row.json_bytes // 100)]
             file.write_text(json.dumps({"items": items} if items else record(7), separators=(",", ":")))
         return str(file)
 
@@ -194,26 +208,41 @@ def server(variable: str, *command: str | Path) -> Iterator[int]:
             process.kill()
 
 
-def print_row(bench: Bench, worker: Worker, library: str, name: str, rounds: int) -> None:
-    row = ROWS[name]
+def measure_cell(bench: Bench, worker: Worker, library: str, row: Row, rounds: int) -> str:
     systems = SYSTEMS[:2] if library == "threads" or row.op in NOT_IN_NATS else SYSTEMS
+    # Node.js optimises its code during the first few thousand calls, and that would be most of its CPU time.
+    warm_ups = 6 if library == "node" and row.count > 100 else 1
     figures: dict[str, list[float]] = {system: [] for system in systems}
-    # The first round only warms up, and each begins with another system.
-    for number in range(1 + rounds):
+    # Each round begins with another system.
+    for number in range(warm_ups + rounds):
         for system in systems[number % len(systems) :] + systems[: number % len(systems)]:
             figures[system].append(bench.measure(worker, row, system))
-    ours, *theirs = (statistics.median(figures[system][1:]) for system in systems)
-    ratios = [f"{ours / figure:.1f}" for figure in theirs] + ["\N{EN DASH}"] * (len(SYSTEMS) - len(systems))
-    print(f"| {library} | {name} | {ours:,.1f} | {' | '.join(ratios)} |", flush=True)
+    ours, *theirs = (statistics.median(figures[system][warm_ups:]) for system in systems)
+    ratios = ", ".join(interfaces.ratio(ours, figure) for figure in theirs)
+    return f"{interfaces.duration(ours)} ({ratios})"
+
+
+def print_cells(cells: Iterable[str]) -> None:
+    print(f"| {' | '.join(cells)} |", flush=True)
+
+
+def print_libraries(cells: dict[str, str], scale: float) -> None:
+    """`cells` has names such as go.get."""
+    print_cells(["CPU time of the client (÷ Redis, ÷ NATS)", *LIBRARIES.values()])
+    print_cells(["---"] * (1 + len(LIBRARIES)))
+    for name, row in ROWS.items():
+        found = [cells.get(f"{library}.{name}") for library in LIBRARIES]
+        if any(found):
+            print_cells([str(row.scaled(scale)), *(cell or "\N{EN DASH}" for cell in found)])
 
 
 def main() -> None:
-    description = f"Each library has the rows {', '.join(ROWS)}. The second table has {', '.join(interfaces.ROWS)}."
+    description = f"Each library has the rows {', '.join(ROWS)}. The other rows are {', '.join(interfaces.ROWS)}."
     parser = argparse.ArgumentParser(prog="tests/bench libraries", description=description)
     parser.add_argument("rows", nargs="*", default=["*"], help="patterns such as go.list-20k, 'asyncio.*' or '*.get'")
     parser.add_argument("--repeat", type=int, default=3, help="rounds of each row")
     parser.add_argument(
-        "--scale", type=float, default=1.0, help="a factor for all numbers, and for the sizes of the first table"
+        "--scale", type=float, default=1.0, help="a factor for all numbers, and for the sizes in the libraries' rows"
     )
     arguments = parser.parse_args()
     built = Path(os.environ["OVERLAY_INSTALLED"])
@@ -242,21 +271,24 @@ def main() -> None:
         server("NATS_PORT", os.environ["OVERLAY_BENCH_NATS"], "--config", nats, "--port"),
         contextlib.closing(Worker(commands["go"])) as feeder,
     ):
-        bench = Bench(built, feeder, arguments.scale)
+        bench = Bench(built, feeder)
         # The feeder's first job for NATS creates the stream and the bucket.
-        bench.measure(feeder, Row("publish", 1), "nats")
-        if selected:
-            print("| library | work | CPU µs for each | ÷ Redis | ÷ NATS |\n| --- | --- | --- | --- | --- |")
-        for library, rows in itertools.groupby(selected, lambda name: name.partition(".")[0]):
+        bench.measure(feeder, replace(ROWS["publish"], count=1), "nats")
+        cells = {}
+        for library, of_library in itertools.groupby(selected, lambda name: name.partition(".")[0]):
             bench.forget_histories()
             with contextlib.closing(Worker(commands[library])) as worker:
-                for name in rows:
-                    print_row(bench, worker, library, name.partition(".")[2], arguments.repeat)
-        if others:
-            print(f"\n{interfaces.HEADER}")
+                for name in of_library:
+                    row = ROWS[name.partition(".")[2]].scaled(arguments.scale)
+                    cells[name] = measure_cell(bench, worker, library, row, arguments.repeat)
+                    print(f"{name}: {cells[name]}", file=sys.stderr)
         setting = interfaces.Setting(built, arguments.scale, redis_pid, bench.publish)
-        for name in others:
-            interfaces.print_row(setting, name, arguments.repeat)
+        last_rows = [interfaces.measure_row(setting, name, arguments.repeat) for name in others]
+    print_libraries(cells, arguments.scale)
+    if last_rows:
+        print_cells(f"**{title}**" for title in interfaces.TITLES)
+    for last_row in last_rows:
+        print_cells(last_row)
 
 
 main()

@@ -1,7 +1,6 @@
 //! The machine: its cores for servers and load generator, and its description for the results.
 
 use std::fs;
-use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
@@ -68,7 +67,7 @@ pub(crate) fn describe() -> String {
     let memory = field("/proc/meminfo", "MemTotal").unwrap_or_default();
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    let rust = Command::new("rustc").arg("--version").output().ok();
+    let rust = overlay_tests::programs::command("rustc").arg("--version").output().ok();
     let rust = rust.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned()).unwrap_or_default();
     format!(
         "{cores} of {model}, {memory}, Linux {}, {rust}; load average at the start {}",

@@ -4,7 +4,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{self, Child, Command, Stdio};
+use std::process::{self, Child, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context, Result, ensure};
@@ -73,7 +73,7 @@ impl Cgroup {
         fs::create_dir(&folder).with_context(|| format!("creating the cgroup {folder}, which needs root"))?;
 
         // In a session of its own, the remover outlives a signal to the test's process group.
-        let mut command = Command::new("setsid");
+        let mut command = overlay_tests::programs::command("setsid");
         command.args(["sh", "-c", REMOVE, &folder]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let remover = command.spawn().inspect_err(|_| drop(fs::remove_dir(&folder))).context("starting setsid")?;
         let cgroup = Self { version, folder, limit, remover };

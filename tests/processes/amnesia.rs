@@ -7,7 +7,7 @@ use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::LazyLock;
 use std::time::SystemTime;
 
@@ -96,7 +96,7 @@ fn publish_locally(daemon: &Daemon, token: &Bytes, forged: &Bytes) -> Result<()>
     let token_file = daemon.folder().join("client");
     fs::write(&token_file, token)?;
     let command = |arguments: &[&str]| {
-        let mut command = Command::new(programs::built("overlay-daemon")?);
+        let mut command = programs::daemon()?;
         command.args(arguments).arg("--socket").arg(daemon.socket()).arg("--token-file").arg(&token_file);
         anyhow::Ok(command)
     };
@@ -173,7 +173,7 @@ fn open_for_writing(daemon: &Daemon) -> Result<BTreeSet<PathBuf>> {
 /// G-5: both profiles, though only amnesia makes the kernel enforce it.
 fn n2_nothing_is_written_to_disk(profile: Profile) -> Result<()> {
     // The system writes the access time of a new program when it is first read.
-    Command::new(programs::built("overlay-daemon")?).arg("--version").output()?;
+    programs::daemon()?.arg("--version").output()?;
     let start_time = SystemTime::now();
     let watcher = WriteWatcher::start()?;
     let mut daemon = start(profile)?;
@@ -243,7 +243,7 @@ fn n1_a_crash_leaves_no_core_dump(profile: Profile) -> Result<()> {
 
         let folder = tempfile::tempdir()?;
         let crash = ["--", "sh", "-c", &format!("kill -{name} $$")];
-        let other = Command::new("prlimit").arg(UNLIMITED).args(crash).current_dir(folder.path()).status()?;
+        let other = programs::command("prlimit").arg(UNLIMITED).args(crash).current_dir(folder.path()).status()?;
         ensure!(other.core_dumped(), "this machine writes no core dumps: the test would prove nothing");
     }
     Ok(())

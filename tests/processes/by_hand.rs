@@ -33,7 +33,6 @@ fn the_commands_for_two_daemons_deliver_a_message() -> Result<()> {
     let path = format!("{}:{}", programs.display(), std::env::var("PATH")?);
     let mut shell = Process::start("bash", Path::new("bash"), &folder.path().join("output"), |command| {
         command.args(["-e", "-o", "pipefail", "-c", &script]).env("PATH", path);
-        command.env_remove("OVERLAY_SOCKET").env_remove("OVERLAY_TOKEN_FILE");
     })?;
     let status = shell.wait()?;
     let output = shell.log();

@@ -27,7 +27,7 @@ fn all_lines_are_published_if_nobody_reads_their_ids() -> Result<()> {
     let file = mesh.folder().join("lines");
     fs::write(&file, (1..=LINES).map(|line| format!("{line}\n")).collect::<String>())?;
     let command = |name: &str| -> Result<Command> {
-        let mut command = Command::new(programs::built("overlay-daemon")?);
+        let mut command = programs::daemon()?;
         command.args([name, "numbers", "--socket"]).arg(&daemon.socket).stdin(Stdio::null());
         Ok(command)
     };
@@ -67,7 +67,7 @@ fn exit_codes_do_not_depend_on_the_reader() -> Result<()> {
         // The script behind it must not go on without a mesh.
         ("overlay-operator", &["local", &manifest, "--exit-when-ready", "--output", "plain"], 1),
     ] {
-        let mut command = Command::new(programs::built(program)?);
+        let mut command = programs::command(programs::built(program)?);
         command.args(arguments).env("XDG_RUNTIME_DIR", folder.path()).current_dir(folder.path());
         let status = command.stdin(Stdio::null()).stdout(closed()?).stderr(closed()?).status()?;
         ensure!(status.code() == Some(code), "{program} {arguments:?}: {status}");
@@ -99,7 +99,7 @@ fn run_operator_with(output: Stdio) -> Result<()> {
     let log = folder.path().join("log");
     let mut operator = Process::start("overlay-operator", &program, Path::new(&log), |command| {
         command.args(["run", "--admin-addr", &format!("127.0.0.1:{port}")]).stderr(output);
-        command.env("KUBECONFIG", &kubeconfig).env_remove("KUBERNETES_SERVICE_HOST");
+        command.env("KUBECONFIG", &kubeconfig);
     })?;
     wait::until("the operator's HTTP server", || {
         operator.check()?;

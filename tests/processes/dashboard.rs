@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use overlay_tests::programs::repository;
+use overlay_tests::programs::{self, repository};
 use serde_json::{Value, json};
 
 /// Namespaces and names. Neither alone tells these meshes apart.
@@ -43,7 +42,7 @@ fn evaluate(series: &[Value], expectations: &[Value]) -> Result<()> {
     let file = tempfile::NamedTempFile::new()?;
     let test = json!({"interval": "1m", "input_series": series, "promql_expr_test": expectations});
     fs::write(&file, json!({"tests": [test]}).to_string())?;
-    let output = Command::new("promtool").args(["test", "rules"]).arg(file.path()).output().context("promtool")?;
+    let output = programs::command("promtool").args(["test", "rules"]).arg(file.path()).output().context("promtool")?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
     Ok(())
 }

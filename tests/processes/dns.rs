@@ -1,7 +1,6 @@
 //! The system's real resolver, and names with several addresses, in a network namespace that reaches no name server.
 
 use std::net::TcpListener;
-use std::process::Command;
 use std::sync::Arc;
 use std::{env, fs};
 
@@ -26,7 +25,7 @@ const HALF_REACHABLE: &str = "127.0.0.7 peer.test\n192.0.2.7 peer.test\n";
 fn run_in_namespaces(test: &str) -> Result<()> {
     let folder = tempfile::tempdir()?;
     fs::write(folder.path().join("nsswitch.conf"), "hosts: files\n")?;
-    let mut command = Command::new("unshare");
+    let mut command = programs::command("unshare");
     command.args(["--map-root-user", "--mount", "--net", "sh", "-c", WITH_OWN_FILES, "sh"]);
     command.arg(env::current_exe()?).args(["--ignored", test]);
     let output = command.env(INSIDE, "1").env("RESOLV_MULTI", "on").current_dir(&folder).output()?;
@@ -125,7 +124,7 @@ fn an_address_without_a_route_does_not_hide_a_refusal() -> Result<()> {
     fs::write("token", daemon.token(NODE)?)?;
     // A client tries the addresses in random order.
     for _ in 0..16 {
-        let mut command = Command::new(programs::built("overlay-daemon")?);
+        let mut command = programs::daemon()?;
         let output = command.args(["pub", "news", "hello", "--credentials", ".", "--connect", PEER]).output()?;
         ensure!(String::from_utf8_lossy(&output.stderr).contains("Connection refused"), "{output:?}");
     }

@@ -4,7 +4,6 @@
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use overlay_tests::control_plane::free_ports;
@@ -235,7 +234,7 @@ fn check_in_a_fresh_clone(language: &str) -> Result<()> {
 
     // The first run installs the library.
     for role in ["publisher", "subscriber"] {
-        let output = Command::new(&run).args([language, role]).env_remove("OVERLAY_URL").output()?;
+        let output = programs::command(&run).args([language, role]).output()?;
         let errors = String::from_utf8_lossy(&output.stderr);
         let names_remedy = errors.contains("OVERLAY_URL") && errors.contains("overlay-operator local");
         ensure!(output.status.code() == Some(1) && names_remedy, "{role}, {}: {errors}", output.status);

@@ -132,7 +132,7 @@ impl Site {
 
     /// Writes the file `token`, for the socket and with these rights.
     fn create_token(&self, rights: [&str; 2]) -> Result<()> {
-        let mut create = Command::new(built("overlay-operator")?);
+        let mut create = overlay_tests::programs::operator()?;
         create.args(["token", "create"]).args(rights).arg("--file").arg(self.mesh.folder().join("mesh.yaml"));
         self.write("token", objects::output(create.env("XDG_RUNTIME_DIR", self.mesh.folder()))?)
     }

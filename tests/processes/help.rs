@@ -1,7 +1,5 @@
 //! The help texts of all commands, and the hints after a wrong command.
 
-use std::process::Command;
-
 use anyhow::{Result, ensure};
 use overlay_tests::programs;
 
@@ -34,7 +32,7 @@ fn a_command_without_its_parent_gets_the_whole_command_as_a_hint() -> Result<()>
         ("overlay-daemon", "statsu", "'status'"),
         ("overlay-operator", "create", "'token create'"),
     ] {
-        let output = Command::new(programs::built(program)?).arg(typed).output()?;
+        let output = programs::command(programs::built(program)?).arg(typed).output()?;
         let error = String::from_utf8(output.stderr)?;
         ensure!(output.status.code() == Some(2) && error.contains(hint) && !error.contains("'get'"), "{error}");
     }
@@ -49,7 +47,7 @@ fn a_key_in_place_of_an_object_gets_the_command_for_values_as_a_hint() -> Result
         ("remove flags/a", Some("delete'")),
         ("get b3:12", None),
     ] {
-        let output = Command::new(programs::built("overlay-daemon")?).args(typed.split(' ')).output()?;
+        let output = programs::daemon()?.args(typed.split(' ')).output()?;
         let error = String::from_utf8(output.stderr)?;
         let suggested = error.split_once("'overlay-daemon value ").and_then(|(_, rest)| rest.lines().next());
         ensure!(output.status.code() == Some(2) && suggested == hint, "{error}");
@@ -68,7 +66,7 @@ fn content_that_begins_like_the_option_for_help_is_an_error() -> Result<()> {
         ("pub news --help -hello", 0),
         ("pub -V", 0),
     ] {
-        let output = Command::new(programs::built("overlay-daemon")?).args(typed.split(' ')).output()?;
+        let output = programs::daemon()?.args(typed.split(' ')).output()?;
         let names_fix = String::from_utf8_lossy(&output.stderr).contains("use '-- -");
         ensure!(output.status.code() == Some(code) && names_fix == (code == 2), "{typed}: {output:?}");
     }
@@ -80,8 +78,8 @@ fn help_is_also_a_command() -> Result<()> {
     for (program, command) in
         [("overlay-daemon", &[][..]), ("overlay-daemon", &["value", "set"]), ("overlay-operator", &[])]
     {
-        let by_command = Command::new(programs::built(program)?).arg("help").args(command).output()?;
-        let by_option = Command::new(programs::built(program)?).args(command).arg("--help").output()?;
+        let by_command = programs::command(programs::built(program)?).arg("help").args(command).output()?;
+        let by_option = programs::command(programs::built(program)?).args(command).arg("--help").output()?;
         ensure!(by_command == by_option, "{by_command:?}");
     }
     Ok(())
@@ -90,7 +88,7 @@ fn help_is_also_a_command() -> Result<()> {
 /// The help of a command and of all commands below it, before any line is wrapped.
 fn help_texts(program: &str, command: &[&str]) -> Result<Vec<String>> {
     let output =
-        Command::new(programs::built(program)?).args(command).arg("--help").env("COLUMNS", "10000").output()?;
+        programs::command(programs::built(program)?).args(command).arg("--help").env("COLUMNS", "10000").output()?;
     ensure!(output.status.success(), "{program} {command:?} has no help");
     let text = String::from_utf8(output.stdout)?;
 

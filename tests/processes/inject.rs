@@ -1,7 +1,6 @@
 //! What `overlay-operator inject` says and does before it needs a cluster.
 
 use std::fs;
-use std::process::Command;
 
 use anyhow::{Result, ensure};
 use overlay_tests::programs;
@@ -14,8 +13,8 @@ const ANNOTATION: &str = "overlay.rustyonions.io/sidecar-status";
 fn inject(manifest: &Value) -> Result<(Option<Value>, String)> {
     let file = tempfile::NamedTempFile::new()?;
     fs::write(&file, manifest.to_string())?;
-    let mut command = Command::new(programs::built("overlay-operator")?);
-    command.arg("inject").arg(file.path()).env("KUBECONFIG", "/dev/null").env_remove("KUBERNETES_SERVICE_HOST");
+    let mut command = programs::operator()?;
+    command.arg("inject").arg(file.path()).env("KUBECONFIG", "/dev/null");
     let output = command.output()?;
     let printed = output.status.success().then(|| serde_saphyr::from_slice(&output.stdout)).transpose()?;
     Ok((printed, String::from_utf8(output.stderr)?))

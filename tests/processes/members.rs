@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::os::unix::net::UnixStream;
-use std::process::Command;
 
 use anyhow::{Result, ensure};
 use overlay_tests::local_mesh::{Daemon, Mesh, kill, one_mesh};
@@ -12,7 +11,7 @@ use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
 fn members(daemon: &Daemon, format: &str) -> Result<String> {
-    let mut command = Command::new(programs::built("overlay-daemon")?);
+    let mut command = programs::daemon()?;
     let output = command.args(["members", "--output", format, "--socket"]).arg(&daemon.socket).output()?;
     ensure!(output.status.success() && output.stderr.is_empty(), "{output:?}");
     Ok(String::from_utf8(output.stdout)?)
@@ -68,7 +67,7 @@ spec:
     let shows = |text| wait::until_text(text, || members(&daemons[0], "table"));
     shows("2 alive.")?;
 
-    let mut set = Command::new(programs::built("overlay-daemon")?);
+    let mut set = programs::daemon()?;
     let output = set.args(["value", "set", "a", "1", "--socket"]).arg(&daemons[0].socket).output()?;
     ensure!(output.status.success(), "{output:?}");
     shows("1 values full, 1 alive.")?;

@@ -1,13 +1,13 @@
 //! `/metrics`, checked by Prometheus' own tool (G-8, C-5).
 
 use std::io::Write;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use overlay_protocol::config::Profile;
 use overlay_tests::daemon::Daemon;
-use overlay_tests::on_both_profiles;
 use overlay_tests::profile::amnesia;
+use overlay_tests::{on_both_profiles, programs};
 
 on_both_profiles!(
     #[ignore = "needs promtool: tests/run processes"]
@@ -30,7 +30,7 @@ fn promtool_accepts_the_metrics(profile: Profile) -> Result<()> {
     let label = format!("amnesia=\"{}\"", amnesia(profile));
     let mut samples = metrics.lines().filter(|line| !line.starts_with('#'));
     ensure!(samples.all(|line| line.contains(&label)), "a sample without {label}:\n{metrics}");
-    let mut promtool = Command::new("promtool")
+    let mut promtool = programs::command("promtool")
         .args(["check", "metrics"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

@@ -1,7 +1,6 @@
 //! What two daemons report of each other: who they are, why they have no session, and when they lose it.
 
 use std::fs;
-use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
@@ -140,7 +139,7 @@ fn a_removed_peer_counts_as_disconnected_but_can_publish_until_the_keys_change(p
     add_peers(&staying, "staying", &[])?;
     wait::until_true("the session to end", || has_peers(0.0))?;
 
-    let mut publish = Command::new(programs::built("overlay-daemon")?);
+    let mut publish = programs::daemon()?;
     publish.current_dir(removed.folder()).args(["pub", "news", "hello", "--connect", &staying.address.to_string()]);
     publish.args(["--certificate", "tls.crt", "--key", "tls.key", "--ca", "ca.crt", "--token-file", "peer"]);
     let output = publish.output()?;

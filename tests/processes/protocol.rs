@@ -10,7 +10,7 @@ use overlay_protocol::config::{KeyExchange, Profile};
 use overlay_protocol::identity::TenantId;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::on_both_profiles;
-use overlay_tests::programs::repository;
+use overlay_tests::programs::{self, repository};
 use overlay_tests::trust::{Authority, NODE};
 use overlay_tests::wait::{self, Poll};
 
@@ -60,7 +60,7 @@ fn prepare(profile: Profile, key_exchange: KeyExchange, what: &str) -> Result<(D
     claims.exp += 1;
     let next = daemon.authority.token(&claims)?;
     let folder = daemon.folder();
-    let mut command = Command::new("python3");
+    let mut command = programs::command("python3");
     // -B: write no bytecode beside the sources.
     command.arg("-B").arg(repository().join("tests/processes/protocol/client.py")).arg(what);
     for (option, text) in

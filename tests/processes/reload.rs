@@ -1,7 +1,6 @@
 //! Configuration files that change while a daemon runs (G-3, I-9).
 
 use std::fs;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use overlay_protocol::config::Profile;
@@ -105,7 +104,7 @@ fn limits_change_and_no_session_ends(profile: Profile) -> Result<()> {
     wait::until_true("both changes to take effect", || {
         let hash = target.running_hash("config")?;
         // The second message is now above the rate.
-        let mut publish = std::process::Command::new(overlay_tests::programs::built("overlay-daemon")?);
+        let mut publish = programs::daemon()?;
         publish.args(["pub", "t", "--lines", "--socket"]).arg(&target.daemon.socket);
         publish.stdin(fs::File::open(&two_lines)?).output()?;
         let metrics = target.daemon.metrics()?;
@@ -191,7 +190,7 @@ fn quic_requires_the_hybrid_key_exchange() -> Result<()> {
     ensure!(target.running_hash("config")? == old, "the new policy is reported as running");
 
     let check = || {
-        let mut command = Command::new(programs::built("overlay-daemon")?);
+        let mut command = programs::daemon()?;
         command.arg("check").arg("--config").arg(target.daemon.file("overlay.toml"));
         command.arg("--peers").arg(target.daemon.file(&format!("peers-{}.toml", target.daemon.name)));
         anyhow::Ok(String::from_utf8_lossy(&command.output()?.stderr).into_owned())

@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
@@ -91,7 +90,7 @@ fn a_file_above_one_mebibyte_is_rejected(profile: Profile) -> Result<()> {
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("large");
     fs::write(&file, vec![7; (1 << 20) + 1])?;
-    let mut command = Command::new(programs::built("overlay-daemon")?);
+    let mut command = programs::daemon()?;
     command.args(["pub", "files", "--file"]).arg(&file).arg("--socket").arg(&target.daemon.socket);
     let output = command.output()?;
     let stderr = String::from_utf8_lossy(&output.stderr);

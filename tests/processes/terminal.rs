@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Result, ensure};
 use overlay_tests::local_mesh::{Mesh, one_mesh};
@@ -14,9 +14,9 @@ const ESCAPED: &str = r"a\u001b]0;title\u0007\u009b\u000db";
 
 /// Runs a program on a pseudo-terminal, and returns what it shows.
 fn on_terminal(folder: &Path, program: &str, arguments: &[&str]) -> Result<String> {
-    let mut command = Command::new("python3");
+    let mut command = programs::command("python3");
     command.args(["-c", "import pty, sys; pty.spawn(sys.argv[1:])"]).arg(programs::built(program)?).args(arguments);
-    command.env("KUBECONFIG", folder.join("none")).env_remove("KUBERNETES_SERVICE_HOST").env("TERM", "xterm");
+    command.env("KUBECONFIG", folder.join("none")).env("TERM", "xterm");
     Ok(String::from_utf8(command.current_dir(folder).stdin(Stdio::null()).output()?.stdout)?)
 }
 
@@ -53,7 +53,7 @@ fn names_and_contents_are_escaped() -> Result<()> {
     let name = objects::output(objects::command(socket.as_ref(), &["put", "object"])?.current_dir(mesh.folder()))?;
     let shown = on_terminal(mesh.folder(), "overlay-daemon", &["get", name.trim(), "--socket", socket])?;
     ensure!(shown.contains("would garble the terminal"), "{shown:?}");
-    let piped = objects::output(Command::new(programs::built("overlay-daemon")?).args(subscribe))?;
+    let piped = objects::output(programs::daemon()?.args(subscribe))?;
     ensure!(piped == HOSTILE, "a pipe gets the exact bytes: {piped:?}");
     Ok(())
 }

@@ -4,7 +4,6 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::pin::pin;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use overlay_client::testing::Tripwire;
@@ -51,7 +50,7 @@ impl Threads {
 
     fn apply_to(self, process: &Process) -> Result<()> {
         let words = as_limited_user();
-        let mut prlimit = Command::new(words[0]);
+        let mut prlimit = programs::command(words[0]);
         prlimit.args(&words[1..]).args(["prlimit", &self.option(), "--pid", &process.id().to_string()]);
         objects::output(&mut prlimit).map(drop)
     }

@@ -45,7 +45,7 @@ impl Target {
 
     /// Runs `overlay-operator token create` for the mesh.
     fn run_create(&self, arguments: &[&str]) -> Result<Output> {
-        let mut command = Command::new(programs::built("overlay-operator")?);
+        let mut command = programs::operator()?;
         command.args(["token", "create", "--file"]).arg(self.mesh.folder().join("mesh.yaml")).args(arguments);
         Ok(command.env("XDG_RUNTIME_DIR", self.mesh.folder()).stdin(Stdio::null()).output()?)
     }
@@ -61,7 +61,7 @@ impl Target {
 
     /// The command `overlay-daemon sub news` with a token file.
     fn subscribe(&self, at: &Daemon, token: &Path, more: &[&str]) -> Result<Command> {
-        let mut command = Command::new("setpriv");
+        let mut command = programs::command("setpriv");
         command.args(["--pdeathsig", "KILL", "--"]).arg(programs::built("overlay-daemon")?);
         command.args(["sub", "news", "--socket"]).arg(&at.socket).arg("--token-file").arg(token).args(more);
         Ok(command)
@@ -70,7 +70,7 @@ impl Target {
 
 /// Runs `overlay-daemon token inspect`. Returns whether the token is valid, and the output.
 fn inspect(token: &Path, more: &[&str]) -> Result<(bool, String)> {
-    let mut command = Command::new(programs::built("overlay-daemon")?);
+    let mut command = programs::daemon()?;
     let output = command.args(["token", "inspect"]).arg(token).args(more).stdin(Stdio::null()).output()?;
     Ok((output.status.success(), String::from_utf8(output.stdout)? + &String::from_utf8(output.stderr)?))
 }
@@ -86,7 +86,7 @@ fn a_created_token_allows_exactly_what_was_requested(profile: Profile) -> Result
     ensure!(is_valid && output.contains("signature  valid") && output.contains(NODE), "{output}");
     ensure!(!output.contains(token.trim()), "the token itself is printed");
     let publish = |topic: &str| {
-        let mut command = Command::new(programs::built("overlay-daemon")?);
+        let mut command = programs::daemon()?;
         command.args(["pub", topic, "hello", "--token-file"]).arg(&file).arg("--socket").arg(&daemon.socket);
         anyhow::Ok(command.stdin(Stdio::null()).output()?)
     };
@@ -229,7 +229,7 @@ fn t6_broken_trust_files_change_nothing(profile: Profile) -> Result<()> {
 fn a_closed_standard_error_causes_no_panic() -> Result<()> {
     let (reader, writer) = std::io::pipe()?;
     drop(reader);
-    let mut command = Command::new(programs::built("overlay-daemon")?);
+    let mut command = programs::daemon()?;
     let status = command.args(["token", "inspect", "/nonexistent"]).stderr(writer).status()?;
     assert_eq!(status.code(), Some(1));
     Ok(())

@@ -2,7 +2,6 @@
 //! command as it stands there, with the output that they show.
 
 use std::fs;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use overlay_tests::control_plane::free_ports;
@@ -74,7 +73,7 @@ fn the_overlaynode_of_the_readme_is_valid() -> Result<()> {
     for block in blocks {
         let (manifest, _) = block.split_once("```").context("the manifest has no end")?;
         let command = format!("target/debug/overlay-operator local --dry-run - <<'END'\n{manifest}END");
-        Shell::new(&Command::new("bash"))?.run(&Step { command, shown: Vec::new() })?;
+        Shell::new(&programs::command("bash"))?.run(&Step { command, shown: Vec::new() })?;
     }
     Ok(())
 }
@@ -115,7 +114,7 @@ fn follow(steps: &[Step]) -> Result<()> {
     let later = &steps[start + 1..];
     ensure!(later.iter().any(|step| !step.shown.is_empty()), "the page shows no output");
     let runtime = local_mesh::runtime_folder()?;
-    let mut shell = Shell::new(&Command::new("bash"))?;
+    let mut shell = Shell::new(&programs::command("bash"))?;
     manual::copy_libraries_and_examples(shell.folder())?;
     shell.define(&format!("export XDG_RUNTIME_DIR={}", runtime.path().display()));
     for step in &steps[..start] {

@@ -3,7 +3,6 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use overlay_tests::cases::Suite;
@@ -18,7 +17,7 @@ pub(crate) fn suite() -> Suite {
 }
 
 fn long_polls_for_its_bundle() -> Result<()> {
-    let built = output(Command::new(programs::repository().join("tests/tools/kubernetes/build")).arg("opa"))?;
+    let built = output(programs::command(programs::repository().join("tests/tools/kubernetes/build")).arg("opa"))?;
     let opa = Path::new(built.trim()).join("opa");
     let mesh = Mesh::start_file(&programs::repository().join("deploy/examples/mesh.yaml"))?;
     let daemons = mesh.ready()?;
@@ -28,8 +27,8 @@ fn long_polls_for_its_bundle() -> Result<()> {
     let release = |version: u32, padding: usize| {
         let noise: String = std::iter::repeat_with(fastrand::alphanumeric).take(padding).collect();
         fs::write(folder.join("policy.rego"), format!("package policy\nversion := {version}\nnoise := \"{noise}\"\n"))?;
-        output(Command::new(&opa).args(["build", "policy.rego"]).current_dir(folder))?;
-        let mut set = Command::new(programs::built("overlay-daemon")?);
+        output(programs::command(&opa).args(["build", "policy.rego"]).current_dir(folder))?;
+        let mut set = programs::daemon()?;
         set.args([
             "value",
             "set",

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::api_server::{ApiServer, collection_path};
 use crate::http::Answer;
+use crate::programs;
 use crate::wait::{self, Poll};
 
 /// kubectl with a kubeconfig.
@@ -47,9 +48,9 @@ impl Kubectl {
     /// The command `kubectl`, with its kubeconfig.
     pub fn command(&self) -> Command {
         let mut command = match self.network_of {
-            None => Command::new(&self.program),
+            None => programs::command(&self.program),
             Some(pid) => {
-                let mut command = Command::new("nsenter");
+                let mut command = programs::command("nsenter");
                 command.args([&format!("--target={pid}"), "--net", "--"]).arg(&self.program);
                 command
             }

@@ -137,7 +137,7 @@ impl Mesh {
     pub fn second_operator(&self, manifest: &str) -> Result<Command> {
         let file = self.folder.path().join("second.yaml");
         fs::write(&file, manifest)?;
-        let mut command = Command::new(programs::built("overlay-operator")?);
+        let mut command = programs::operator()?;
         command.arg("local").arg(file).env("XDG_RUNTIME_DIR", self.folder.path()).stdin(Stdio::null());
         Ok(command)
     }
@@ -238,7 +238,7 @@ impl Mesh {
     /// # Errors
     /// The command fails.
     pub fn publish(&self, at: &Daemon, topic: &str, message: &[&str]) -> Result<()> {
-        let output = Command::new(programs::built("overlay-daemon")?)
+        let output = programs::daemon()?
             .args(["pub", topic])
             .args(message)
             .arg("--socket")
@@ -255,7 +255,7 @@ impl Mesh {
     /// The command ends before.
     pub fn subscribe(&self, at: &Daemon, topic: &str, count: u32) -> Result<Subscriber> {
         let count = count.to_string();
-        let mut command = Command::new("setpriv");
+        let mut command = programs::command("setpriv");
         command.args(["--pdeathsig", "KILL", "--"]).arg(programs::built("overlay-daemon")?);
         command.args(["sub", topic, "--count", &count, "--output", "raw", "--socket"]).arg(&at.socket);
         Subscriber::start(command)
@@ -310,7 +310,7 @@ fn start_operator(folder: &Path, disk: &Path, run: usize, file: &Path) -> Result
     let program = programs::built("overlay-operator")?;
     Process::start("overlay-operator local", &program, &folder.join(format!("log-{run}")), |command| {
         command.arg("local").arg(file).args(["--output", "json"]);
-        command.env("XDG_RUNTIME_DIR", folder).env("TMPDIR", disk).env_remove("OVERLAY_DAEMON").stdout(events);
+        command.env("XDG_RUNTIME_DIR", folder).env("TMPDIR", disk).stdout(events);
     })
 }
 

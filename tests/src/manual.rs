@@ -72,7 +72,7 @@ pub fn steps(page: &str, heading: &str) -> Result<Vec<Step>> {
 pub fn copy_libraries_and_examples(folder: &Path) -> Result<()> {
     let script = "tar --create --exclude=node_modules --exclude=dist --exclude=__pycache__ \
         overlay-daemon/sdk deploy/examples/apps deploy/examples/shop | tar --extract --directory \"$0\"";
-    let mut bash = Command::new("bash");
+    let mut bash = programs::command("bash");
     objects::output(bash.args(["-o", "pipefail", "-c", script]).arg(folder).current_dir(programs::repository()))?;
     Ok(())
 }
@@ -150,7 +150,6 @@ impl Shell {
         Process::start(command, Path::new(program), &log, |bash| {
             bash.args(arguments).args(["-e", "-o", "pipefail", "-c", &script]);
             bash.current_dir(self.folder.path());
-            bash.env_remove("OVERLAY_DAEMON").env_remove("OVERLAY_SOCKET");
         })
     }
 

@@ -16,7 +16,7 @@ use anyhow::{Context, Result, ensure};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::process::Process;
-use crate::wait;
+use crate::{programs, wait};
 
 /// Priority of the routing rules that drop packets. It comes before that of the main table.
 const RULE_PRIORITY: u32 = 100;
@@ -60,14 +60,15 @@ impl Namespace {
 
     /// Runs a command of tc(8) in this namespace, and returns its output.
     fn tc(&self, words: &str) -> Result<Vec<u8>> {
-        let output = Command::new("nsenter").arg(self.nsenter_option()).arg("tc").args(words.split(' ')).output()?;
+        let output =
+            programs::command("nsenter").arg(self.nsenter_option()).arg("tc").args(words.split(' ')).output()?;
         ensure!(output.status.success(), "tc {words}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(output.stdout)
     }
 
     /// Runs commands of ip(8) in this namespace.
     fn ip(&self, commands: &[String]) -> Result<()> {
-        let mut command = Command::new("nsenter");
+        let mut command = programs::command("nsenter");
         command.arg(self.nsenter_option()).args(["ip", "-batch", "-"]);
         let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().context("starting nsenter")?;
         let script: String = commands.iter().map(|line| format!("{line}\n")).collect();

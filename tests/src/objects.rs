@@ -24,7 +24,7 @@ pub fn name_of(bytes: impl Read) -> Result<ObjectName> {
 
 /// `overlay-daemon ARGUMENTS --socket SOCKET`.
 pub fn command(socket: &Path, arguments: &[&str]) -> Result<Command> {
-    let mut command = Command::new(programs::built("overlay-daemon")?);
+    let mut command = programs::daemon()?;
     command.args(arguments).arg("--socket").arg(socket).stdin(Stdio::null());
     Ok(command)
 }

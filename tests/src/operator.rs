@@ -237,7 +237,7 @@ pub fn helm_template(plane: &ControlPlane, arguments: &[&str]) -> Result<String>
 
 /// Runs helm without the configuration of the user.
 pub fn helm(plane: &ControlPlane, arguments: &[&str]) -> Result<String> {
-    let output = Command::new(plane.programs().program("helm"))
+    let output = programs::command(plane.programs().program("helm"))
         .args(arguments)
         .env("HOME", plane.folder())
         .env("KUBECONFIG", plane.admin().kubeconfig())

@@ -12,8 +12,8 @@ use anyhow::{Context, Result};
 use nix::time::ClockId;
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 
-use crate::sanitizer;
 use crate::wait::{self, Poll};
+use crate::{programs, sanitizer};
 
 /// Time from SIGTERM to SIGKILL when a process is stopped.
 const STOP_GRACE: Duration = Duration::from_secs(10);
@@ -42,7 +42,7 @@ impl Process {
     pub fn start(name: &str, program: &Path, log: &Path, prepare: impl FnOnce(&mut Command)) -> Result<Self> {
         let output = File::options().create(true).append(true).open(log)?;
         let sanitizer_log = sanitizer::is_active().then(|| File::open(log)).transpose()?;
-        let mut command = Command::new("setpriv");
+        let mut command = programs::command("setpriv");
         command.args([OsStr::new("--pdeathsig"), OsStr::new("KILL"), OsStr::new("--"), program.as_os_str()]);
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
         prepare(&mut command);

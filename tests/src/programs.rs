@@ -1,7 +1,8 @@
-//! Finds the programs under test. It never builds today's.
+//! Finds the programs under test, and starts every program. It never builds today's.
 
 use std::collections::BTreeSet;
 use std::env;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -102,13 +103,50 @@ pub fn built(name: &str) -> Result<PathBuf> {
     Ok(program)
 }
 
+/// The command for any program. Tests make no other, so no program inherits the settings of the developer's shell, not
+/// even through a script. The README, for example, lets a reader export `OVERLAY_URL`.
+pub fn command(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in env::vars_os() {
+        if name.to_str().is_some_and(steers_programs) {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
+/// Whether our programs may read this variable as a setting.
+fn steers_programs(name: &str) -> bool {
+    // Some tests and the cluster start their own program again, which needs these.
+    const OF_TESTS: [&str; 3] = ["OVERLAY_PROGRAMS", "OVERLAY_SWAP_PROFILES", "OVERLAY_KUBELET_SYNC"];
+    // The shell may be in a pod.
+    const OF_PODS: [&str; 3] = ["KUBERNETES_SERVICE_HOST", "POD_NAME", "POD_NAMESPACE"];
+    (name.starts_with("OVERLAY_") && !OF_TESTS.contains(&name)) || OF_PODS.contains(&name)
+}
+
+/// The [`command`] for `overlay-daemon`.
+///
+/// # Errors
+/// The program is not built.
+pub fn daemon() -> Result<Command> {
+    built("overlay-daemon").map(command)
+}
+
+/// The [`command`] for `overlay-operator`.
+///
+/// # Errors
+/// The program is not built.
+pub fn operator() -> Result<Command> {
+    built("overlay-operator").map(command)
+}
+
 /// The folder with the two programs and the `source` of [`PREVIOUS_VERSION`]. They are built unless they are cached.
 ///
 /// # Errors
 /// The commit cannot be built.
 pub fn previous() -> Result<PathBuf> {
     let script = repository().join("tests/tools/releases/build");
-    let built = Command::new(script).arg(PREVIOUS_COMMIT).stderr(std::process::Stdio::inherit()).output()?;
+    let built = command(script).arg(PREVIOUS_COMMIT).stderr(std::process::Stdio::inherit()).output()?;
     ensure!(built.status.success(), "{PREVIOUS_COMMIT} cannot be built: see above");
     Ok(String::from_utf8(built.stdout)?.trim().into())
 }
@@ -140,7 +178,7 @@ impl Kubernetes {
     /// A program can be neither found nor built.
     pub fn find(parts: Parts) -> Result<Self> {
         let script = repository().join("tests/tools/kubernetes/build");
-        let output = Command::new(&script)
+        let output = command(&script)
             .arg(match parts {
                 Parts::ControlPlane if Self::is_oldest() => "oldest",
                 Parts::ControlPlane => "control-plane",

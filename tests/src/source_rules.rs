@@ -1,4 +1,4 @@
-//! Rules of the requirement that only the source can show. Each names its exceptions, so a new one needs a reason.
+//! Rules that only the source can show. Each names its exceptions, so a new one needs a reason.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -137,6 +137,17 @@ fn the_daemon_opens_no_socket_for_a_session_itself() -> Result<()> {
     assert_eq!(without_tests(files_with("overlay-daemon/src", &sockets)?), exceptions);
     assert_eq!(files_with("overlay-daemon/protocol", &sockets)?, BTreeSet::new());
     assert_eq!(files_with("overlay-daemon/core", &sockets)?, BTreeSet::new());
+    Ok(())
+}
+
+/// Any other command would pass on the variables of the developer's shell.
+#[test]
+fn tests_start_programs_in_one_place() -> Result<()> {
+    let exceptions = [
+        "tests/src/programs.rs",     // has `command`, which all others call
+        "tests/src/source_rules.rs", // this test
+    ];
+    assert_eq!(files_with("tests", &["Command::new"])?, exceptions.map(str::to_owned).into());
     Ok(())
 }
 

@@ -1,7 +1,6 @@
 //! `overlay-daemon status`.
 
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -14,7 +13,7 @@ use crate::programs;
 /// # Errors
 /// The command fails or writes to standard error.
 pub fn status(socket: &Path, token: Option<&Path>, output: &str) -> Result<String> {
-    let mut command = Command::new(programs::built("overlay-daemon")?);
+    let mut command = programs::daemon()?;
     command.args(["status", "--output", output, "--socket"]).arg(socket);
     if let Some(token) = token {
         command.arg("--token-file").arg(token);

@@ -18,6 +18,7 @@ use tempfile::TempDir;
 
 use crate::control_plane::free_ports;
 use crate::process::Process;
+use crate::programs;
 use crate::wait::{self, Poll};
 
 /// A port that was free may be taken before tor binds it. Then the network is started again.
@@ -258,7 +259,7 @@ impl Authority {
         let data = private_folder(&root.join(&name))?;
         let keys = private_folder(&data.join("keys"))?;
         let certificate = keys.join("authority_certificate");
-        let mut gencert = Command::new("tor-gencert");
+        let mut gencert = programs::command("tor-gencert");
         gencert.args(["--create-identity-key", "--passphrase-fd", "0", "-m", "12", "-a"]);
         gencert.arg(format!("127.0.0.1:{dir_port}"));
         gencert.arg("-i").arg(keys.join("authority_identity_key"));
@@ -269,7 +270,7 @@ impl Authority {
             certificate.lines().find_map(|line| line.strip_prefix("fingerprint ")).context("no fingerprint")?;
         let v3_identity = v3_identity.to_owned();
         let mut authority = Self { name, or_port, dir_port, v3_identity, fingerprint: "A".repeat(40) };
-        let mut list = Command::new("tor");
+        let mut list = programs::command("tor");
         list.args(["--ignore-missing-torrc", "-f"]).arg(data.join("none")).arg("--list-fingerprint");
         list.arg("--DataDirectory").arg(&data).arg("--ORPort").arg(or_port.to_string());
         list.args(["--Nickname", &authority.name, "--DirAuthority"]);

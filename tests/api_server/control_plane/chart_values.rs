@@ -2,11 +2,10 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use overlay_tests::operator::{NAMESPACE, helm, helm_template};
-use overlay_tests::programs::repository;
+use overlay_tests::programs::{self, repository};
 use serde_json::{Value, json};
 
 use super::world::World;
@@ -71,7 +70,12 @@ pub(crate) fn an_alias_a_revision_and_a_pinned_tag_are_valid(world: &World) -> R
     let chart = parent.path().join("charts/overlay-operator");
     fs::create_dir(parent.path().join("charts"))?;
     ensure!(
-        Command::new("cp").arg("-r").arg(repository().join("charts/overlay-operator")).arg(&chart).status()?.success()
+        programs::command("cp")
+            .arg("-r")
+            .arg(repository().join("charts/overlay-operator"))
+            .arg(&chart)
+            .status()?
+            .success()
     );
     let version = format!("1.0.0-rc.1+{}.1", "a".repeat(40));
     let description =

@@ -1,7 +1,6 @@
 //! `overlay-operator check`, as an administrator, as a developer and as the operator.
 
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Result, ensure};
 use overlay_tests::operator::NAMESPACE;
@@ -14,7 +13,7 @@ use super::world::World;
 /// Waits until a check has a finding that begins with `expected`, and returns whether it passes.
 pub(crate) fn finds(kubeconfig: &Path, arguments: &[&str], expected: &str) -> Result<bool> {
     wait::until(expected, || {
-        let mut command = Command::new(programs::built("overlay-operator")?);
+        let mut command = programs::operator()?;
         let output = command.args(["check", "-o", "json"]).args(arguments).env("KUBECONFIG", kubeconfig).output()?;
         let report: Value = serde_json::from_slice(&output.stdout)?;
         ensure!(report["ok"] == output.status.success(), "{}: {report}", output.status);

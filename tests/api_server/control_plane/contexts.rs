@@ -1,7 +1,6 @@
 //! The options that choose a cluster.
 
 use std::fs;
-use std::process::Command;
 
 use anyhow::{Result, ensure};
 use overlay_tests::programs;
@@ -21,9 +20,9 @@ pub(crate) fn every_command_uses_the_chosen_one(world: &World) -> Result<()> {
         fs::write(folder.path().join(name), content.to_string())?;
     }
     let run = |line: &str| -> Result<String> {
-        let mut command = Command::new(programs::built("overlay-operator")?);
+        let mut command = programs::operator()?;
         command.args(line.split(' ')).current_dir(&folder).env("KUBECONFIG", world.admin().kubeconfig());
-        let output = command.env_remove("KUBERNETES_SERVICE_HOST").output()?;
+        let output = command.output()?;
         Ok(format!("{}: {}", output.status, String::from_utf8([output.stdout, output.stderr].concat())?))
     };
 
@@ -53,9 +52,9 @@ pub(crate) fn every_command_uses_the_chosen_one(world: &World) -> Result<()> {
 
     fs::write(folder.path().join("empty"), "")?;
     for command in ["check", "trust status"] {
-        let mut process = Command::new(programs::built("overlay-operator")?);
+        let mut process = programs::operator()?;
         process.args(command.split(' ')).env("KUBECONFIG", folder.path().join("empty"));
-        let output = process.env_remove("KUBERNETES_SERVICE_HOST").output()?;
+        let output = process.output()?;
         let said = String::from_utf8([output.stdout, output.stderr].concat())?;
         let names_cause_and_fix = said.contains("chooses a cluster") && said.contains("kubectl config use-context");
         ensure!(names_cause_and_fix && !said.contains("incluster"), "{command}: {said}");

@@ -62,7 +62,7 @@ impl Site {
 
     fn prepare(&self, command: &mut Command, words: &str) {
         command.args(words.split(' ')).args(["--kubeconfig", "kube/config"]).current_dir(&self.folder);
-        command.env("HOME", self.folder.path()).env_remove("KUBERNETES_SERVICE_HOST").stdin(Stdio::null());
+        command.env("HOME", self.folder.path()).stdin(Stdio::null());
     }
 
     /// What a program has printed when its pipes are closed.
@@ -73,7 +73,7 @@ impl Site {
     }
 
     fn ours(&self, words: &str) -> Result<String> {
-        self.output(Command::new(programs::built("overlay-operator")?), words)
+        self.output(programs::operator()?, words)
     }
 
     /// What kubectl prints, and what we print. `command` gets the program.
@@ -92,11 +92,11 @@ impl Site {
 }
 
 fn without_terminal(program: &Path) -> Command {
-    Command::new(program)
+    programs::command(program)
 }
 
 fn on_terminal(program: &Path) -> Command {
-    let mut command = Command::new("python3");
+    let mut command = programs::command("python3");
     command.args(["-c", "import pty, sys; pty.spawn(sys.argv[1:])"]).arg(program);
     command
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use overlay_tests::programs::{self, releases};
@@ -222,7 +222,7 @@ pub(crate) fn inject_waits_for_an_entry_or_warns(world: &World) -> Result<()> {
         world.apply_spec(namespace, "mesh", LISTED)?;
         let manifest = world.plane.folder().join("inject-early.yaml");
         fs::write(&manifest, with_mesh(LISTED))?;
-        let mut command = Command::new(programs::built("overlay-operator")?);
+        let mut command = programs::operator()?;
         command.args(["inject", "-n", namespace]).arg(manifest).env("KUBECONFIG", world.admin().kubeconfig());
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         let mut line = String::new();

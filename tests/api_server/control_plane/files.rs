@@ -1,7 +1,5 @@
 //! ConfigMaps and files, as far as they go without a kubelet: what pods get, and what the operator may do.
 
-use std::process::Command;
-
 use anyhow::{Context, Result, ensure};
 use overlay_tests::{http, programs, wait};
 use serde_json::{Value, json};
@@ -229,7 +227,7 @@ fn wait_with_two_running_pods(world: &World, namespace: &str) -> Result<()> {
         let file =
             json!({ "key": "conf", "state": "Applied", "pods": pods, "applied": pods, "refused": 0, "unasked": pods });
         set_status("overlaynode/mesh", json!({ "configMaps": [written], "files": [file] }))?;
-        let mut command = Command::new(programs::built("overlay-operator")?);
+        let mut command = programs::operator()?;
         command.args(["wait", "cm/app", "-n", namespace, "--timeout=2s"]);
         command.env("KUBECONFIG", world.plane.identity().client(user, "pipelines")?);
         wait::until_text(expected, || {

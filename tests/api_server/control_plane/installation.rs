@@ -1,7 +1,5 @@
 //! The installation as a whole: its metrics, its CA, its permissions, and a second one beside it.
 
-use std::process::Command;
-
 use anyhow::{Context, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -74,7 +72,8 @@ pub(crate) fn a_ca_that_daemons_refuse_is_reported(world: &World) -> Result<()> 
         ("-subj /CN=ca -addext nameConstraints=critical,permitted;URI:overlay.local", "without name constraints"),
     ] {
         let arguments = format!("req -x509 -newkey ed25519 -nodes -keyout own.key -out own.crt {options}");
-        let output = Command::new("openssl").args(arguments.split(' ')).current_dir(world.plane.folder()).output()?;
+        let output =
+            programs::command("openssl").args(arguments.split(' ')).current_dir(world.plane.folder()).output()?;
         ensure!(output.status.success(), "{output:?}");
         let read = |file: &str| std::fs::read(world.plane.folder().join(file)).map(|bytes| STANDARD.encode(bytes));
         let data = json!({ "tls.crt": read("own.crt")?, "tls.key": read("own.key")? });

@@ -1,7 +1,5 @@
 //! An entry of `files` without a folder concerns only its application.
 
-use std::process::Command;
-
 use anyhow::{Result, ensure};
 use overlay_tests::programs;
 use serde_json::{Value, json};
@@ -45,7 +43,7 @@ pub(crate) fn an_application_keeps_its_previous_ones(world: &World) -> Result<()
     }
     world.condition(NAMESPACE, "mesh", "Ready", ("True", "ScaledToZero"))?;
     world.condition(NAMESPACE, "mesh", "FilesApplied", ("False", "InvalidSpec"))?;
-    let mut wait = Command::new(programs::built("overlay-operator")?);
+    let mut wait = programs::operator()?;
     let waited = wait.args(["wait", "-n", NAMESPACE, "cm/blog"]).env("KUBECONFIG", admin.kubeconfig()).output()?;
     let is_named = String::from_utf8_lossy(&waited.stderr).contains("error: blog has no mountPath for other");
     ensure!(waited.status.code() == Some(1) && is_named, "{waited:?}");

@@ -54,7 +54,7 @@ impl Folder {
         let log = self.0.path().join("log");
         fs::write(&log, "")?;
         Process::start("the command", program, &log, |command| {
-            prepare(command.current_dir(&self.0).env("HOME", self.0.path()).env_remove("KUBERNETES_SERVICE_HOST"));
+            prepare(command.current_dir(&self.0).env("HOME", self.0.path()));
         })
     }
 

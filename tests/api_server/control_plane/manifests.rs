@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use overlay_tests::programs;
@@ -115,7 +114,7 @@ fn files(folder: &str) -> Result<Vec<PathBuf>> {
 }
 
 fn local(operator: &Path, file: &Path) -> Result<(bool, String)> {
-    let output = Command::new(operator)
+    let output = programs::command(operator)
         .args(["local", "--dry-run"])
         .arg(file)
         .env_remove("KUBECONFIG")

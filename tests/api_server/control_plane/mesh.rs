@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use overlay_tests::kubectl::Kubectl;
@@ -226,7 +226,7 @@ pub(crate) fn daemons_accept_their_configuration(world: &World) -> Result<()> {
 }
 
 pub(crate) fn check(folder: &Path, peers: &str) -> Result<(bool, String)> {
-    let output = Command::new(programs::built("overlay-daemon")?)
+    let output = programs::daemon()?
         .arg("check")
         .arg("--config")
         .arg(folder.join("overlay.toml"))
@@ -287,7 +287,7 @@ pub(crate) fn token_create_uses_the_installations_root(world: &World) -> Result<
 }
 
 fn create_token(by: &Kubectl, manifest: &Path, namespace: &str, more: &[&str]) -> Result<Output> {
-    let mut command = Command::new(programs::built("overlay-operator")?);
+    let mut command = programs::operator()?;
     command.args(["token", "create", "--publish", "news", "--namespace", namespace]);
     command.args(more).arg("--file").arg(manifest).env("KUBECONFIG", by.kubeconfig());
     Ok(command.stdin(Stdio::null()).output()?)
@@ -295,7 +295,7 @@ fn create_token(by: &Kubectl, manifest: &Path, namespace: &str, more: &[&str]) -
 
 /// `overlay-daemon token inspect --keys`: whether the signature is valid, and the output.
 fn inspect(token: &Path, keys: &Path) -> Result<(bool, String)> {
-    let mut command = Command::new(programs::built("overlay-daemon")?);
+    let mut command = programs::daemon()?;
     let output = command.args(["token", "inspect"]).arg(token).arg("--keys").arg(keys).output()?;
     let text = [output.stdout, output.stderr].concat();
     Ok((output.status.success(), String::from_utf8_lossy(&text).into_owned()))

@@ -2,7 +2,6 @@
 //! cases create the requests themselves.
 
 use std::fs;
-use std::process::Command;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use k8s_openapi::ByteString;
@@ -272,7 +271,7 @@ fn check_files(world: &World, chain: &str, key: &KeyPair) -> Result<()> {
         let ByteString(content) = serde_json::from_value(content.clone())?;
         fs::write(folder.join("token").join(file), content)?;
     }
-    let output = Command::new(programs::built("overlay-daemon")?)
+    let output = programs::daemon()?
         .args(["check", "--files", "--config"])
         .arg(folder.join("config/overlay.toml"))
         .arg("--peers")

@@ -1,13 +1,12 @@
 //! What earlier releases left in a cluster, and what they find there after a rollback.
 
 use std::fs;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use overlay_tests::operator::helm;
-use overlay_tests::programs::{recorded, releases, repository};
+use overlay_tests::programs::{self, recorded, releases, repository};
 use overlay_tests::wait;
 use serde_json::{Value, json};
 
@@ -19,7 +18,12 @@ pub(crate) fn their_values_render_the_same_chart(world: &World) -> Result<()> {
     let folder = tempfile::tempdir()?;
     let chart = folder.path().join("chart");
     ensure!(
-        Command::new("cp").arg("-r").arg(repository().join("charts/overlay-operator")).arg(&chart).status()?.success()
+        programs::command("cp")
+            .arg("-r")
+            .arg(repository().join("charts/overlay-operator"))
+            .arg(&chart)
+            .status()?
+            .success()
     );
     // Each release keeps the registry that it has named.
     let images = "--set=image.repository=r/o,daemonImage.repository=r/d";

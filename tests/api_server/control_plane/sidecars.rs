@@ -1,6 +1,6 @@
 //! Sidecars of applications: their credentials, and how pods get them.
 
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use overlay_protocol::config;
@@ -38,7 +38,7 @@ pub(crate) fn admitted(world: &World, namespace: &str, pod: &Value) -> Result<Va
 
 /// `overlay-operator inject -`.
 pub(crate) fn inject(world: &World, namespace: &str, manifest: &str) -> Result<Output> {
-    let mut command = Command::new(programs::built("overlay-operator")?);
+    let mut command = programs::operator()?;
     command.args(["inject", "--namespace", namespace, "-"]).env("KUBECONFIG", world.admin().kubeconfig());
     // Nothing listens there.
     command.env("HTTPS_PROXY", "http://127.0.0.2:9").env("NO_PROXY", "127.0.0.1");

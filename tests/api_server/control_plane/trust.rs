@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use overlay_tests::control_plane::ControlPlane;
@@ -32,7 +32,7 @@ pub(crate) fn set_propagation(world: &World, propagation: &str) -> Result<()> {
 
 /// Runs `overlay-operator trust`, and returns all that it prints.
 pub(crate) fn trust(world: &World, arguments: &str) -> Result<String> {
-    let mut command = Command::new(programs::built("overlay-operator")?);
+    let mut command = programs::operator()?;
     let output =
         command.arg("trust").args(arguments.split(' ')).env("KUBECONFIG", world.admin().kubeconfig()).output()?;
     Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
@@ -64,7 +64,7 @@ impl Snapshot {
     /// Whether these daemons accept the certificate and the token of `client`.
     fn accepts(&self, client: &Self) -> Result<[bool; 2]> {
         let passes = |program: PathBuf, arguments: &str, trusted: &str, file: &str| {
-            let mut command = Command::new(program);
+            let mut command = programs::command(program);
             command.args(arguments.split(' ')).arg(self.0.path().join(trusted)).arg(client.0.path().join(file));
             command.output().map(|output| output.status.success())
         };
@@ -180,7 +180,7 @@ pub(crate) fn stored_keys_sign_only_while_they_should(_: &World) -> Result<()> {
 /// With the example in `charts/overlay-operator/docs/keys.md`.
 pub(crate) fn cert_manager_issues_and_renews_the_ca(_: &World) -> Result<()> {
     let script = programs::repository().join("tests/tools/kubernetes/build");
-    let built = Command::new(script).arg("cert-manager").stderr(Stdio::inherit()).output()?;
+    let built = programs::command(script).arg("cert-manager").stderr(Stdio::inherit()).output()?;
     ensure!(built.status.success(), "cert-manager cannot be built: see above");
     let folder = PathBuf::from(String::from_utf8(built.stdout)?.trim());
     let world = &start("0s")?;

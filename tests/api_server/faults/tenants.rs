@@ -1,7 +1,6 @@
 //! An operator for two chosen namespaces: one whose reads fail, and a bystander.
 
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::Result;
 use overlay_tests::api_server::path;
@@ -81,7 +80,7 @@ impl Tenants<'_> {
 
 /// Runs `overlay-operator`, and returns all that it prints.
 pub(crate) fn command(kubeconfig: &Path, arguments: &str) -> Result<String> {
-    let mut command = Command::new(programs::built("overlay-operator")?);
+    let mut command = programs::operator()?;
     let output = command.args(arguments.split(' ')).env("KUBECONFIG", kubeconfig).output()?;
     Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
 }

@@ -5,13 +5,12 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use overlay_tests::cluster::world::{APPS, SYSTEM, World};
 use overlay_tests::cluster::{applications, reloader};
 use overlay_tests::process::Process;
-use overlay_tests::wait;
+use overlay_tests::{programs, wait};
 use serde_json::json;
 
 use super::arrival::{self, Arrival, ensure_equal};
@@ -165,7 +164,7 @@ fn change(world: &World, way: &Way, version: u32, files: &[PathBuf]) -> Result<A
         );
     }
     let kubectl = world.admin().command();
-    let mut command = Command::new("sh");
+    let mut command = programs::command("sh");
     command.arg("-c").arg(script).arg(changed).arg(kubectl.get_program()).args(kubectl.get_args());
     let arrival = arrival::measure(&mut command, files)?;
     for file in files {

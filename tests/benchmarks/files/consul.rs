@@ -3,12 +3,11 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result};
 use overlay_tests::control_plane::free_ports;
 use overlay_tests::process::Process;
-use overlay_tests::{http, local_mesh, wait};
+use overlay_tests::{http, local_mesh, programs, wait};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -76,7 +75,7 @@ impl Consul {
 
     /// The milliseconds until the last instance has a file. curl writes it, since it starts faster than `consul kv put`.
     pub(super) fn put_ms(&self, original: &Path) -> Result<f64> {
-        let mut curl = Command::new("curl");
+        let mut curl = programs::command("curl");
         curl.args(["--silent", "--show-error", "--fail", "--noproxy", "*", "--header", "Expect:", "--upload-file"]);
         curl.arg(original).arg(format!("http://{}/v1/kv/file", self.address));
         let elapsed = arrival::measure(&mut curl, &self.copies)?.since_start_ms;

@@ -71,7 +71,7 @@ impl Following<'_> {
         // As in the kubelet's volume, the links to new entries come a moment after `..data`.
         let switched = |copy: &PathBuf| if original.is_dir() { copy.join("..data") } else { copy.clone() };
         let versions: Vec<PathBuf> = copies.iter().map(switched).collect();
-        let mut sync = Command::new(programs::built("overlay-daemon")?);
+        let mut sync = programs::daemon()?;
         self.pods.enter(0, &mut sync).args(["value", "sync", "--quiet"]).arg(original).arg(&self.key);
         let elapsed = arrival::measure(&mut sync, &versions)?.since_start_ms;
         versions.iter().try_for_each(|version| ensure_equal(original, version))?;

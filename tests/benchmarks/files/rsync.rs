@@ -3,11 +3,12 @@
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use overlay_tests::control_plane::free_ports;
 use overlay_tests::process::Process;
+use overlay_tests::programs;
 use overlay_tests::wait::{self, now};
 use rustix::process::geteuid;
 
@@ -52,7 +53,7 @@ pub(super) fn fetch_ms(sources: &[Vec<String>], original: &Path) -> Result<f64> 
     let began = now();
     let mut clients = Vec::new();
     for (source, copy) in sources.iter().zip(&copies) {
-        let mut client = Command::new("rsync");
+        let mut client = programs::command("rsync");
         client.args(["--recursive", "--whole-file"]).args(source).arg(copy).env_remove("RSYNC_PROXY");
         clients.push(client.stdin(Stdio::null()).spawn()?);
     }

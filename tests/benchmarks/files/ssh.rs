@@ -4,12 +4,11 @@
 use std::fs;
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, Result};
 use overlay_tests::control_plane::free_ports;
 use overlay_tests::process::Process;
-use overlay_tests::{objects, wait};
+use overlay_tests::{objects, programs, wait};
 use tempfile::TempDir;
 
 pub(super) struct Ssh {
@@ -25,7 +24,7 @@ impl Ssh {
         let path = folder.path();
         let [port] = free_ports::<1>()?;
         objects::output(
-            Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(path.join("key")),
+            programs::command("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(path.join("key")),
         )?;
         fs::write(path.join("hosts"), format!("* {}", fs::read_to_string(path.join("key.pub"))?))?;
 

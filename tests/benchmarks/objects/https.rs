@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::Result;
 use overlay_tests::nginx;
 use overlay_tests::process::Process;
-use overlay_tests::{local_mesh, objects};
+use overlay_tests::{local_mesh, objects, programs};
 use tempfile::TempDir;
 
 pub(super) struct Server {
@@ -33,7 +33,7 @@ impl Server {
     }
 
     pub(super) fn curl(&self) -> Command {
-        let mut curl = Command::new("curl");
+        let mut curl = programs::command("curl");
         curl.args(["--silent", "--show-error", "--fail", "--noproxy", "*", "--cacert"])
             .arg(self.folder.path().join("tls.crt"));
         curl.arg(format!("https://{}/object", self.address));

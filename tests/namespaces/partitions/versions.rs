@@ -95,7 +95,7 @@ impl<'a> Users<'a> {
     }
 
     fn run(&self, client: Client, arguments: &[&str]) -> Result<Vec<u8>> {
-        let mut command = Command::new(client.program);
+        let mut command = programs::command(client.program);
         self.connect(command.args(arguments).stdin(Stdio::null()), client.route);
         let output = command.output()?;
         ensure!(output.status.success(), "{client:?}: {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));

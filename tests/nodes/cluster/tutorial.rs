@@ -2,12 +2,11 @@
 //! output that they show.
 
 use std::path::PathBuf;
-use std::process::Command;
 
 use anyhow::{Context, Result};
 use overlay_tests::cluster::image::Archive;
 use overlay_tests::manual::{self, Shell, Step};
-use overlay_tests::objects;
+use overlay_tests::{objects, programs};
 
 use super::world::World;
 
@@ -56,6 +55,6 @@ fn load_python(world: &World) -> Result<()> {
     if archive.path.exists() {
         return Ok(());
     }
-    objects::output(Command::new(World::file("tests/tools/python-image")).arg(PYTHON).arg(&archive.path))?;
+    objects::output(programs::command(World::file("tests/tools/python-image")).arg(PYTHON).arg(&archive.path))?;
     world.cluster.import(&archive)
 }

@@ -1,13 +1,12 @@
 //! With `newTemplates: Latest`, a commit that works with a plain volume works with a rollout too.
 
 use std::fs;
-use std::process::Command;
 
 use anyhow::{Result, ensure};
 use overlay_tests::cluster::release::{LATEST, release};
 use overlay_tests::cluster::reloader::{NOTIFY, Shop, template};
 use overlay_tests::cluster::world::World;
-use overlay_tests::{objects, wait};
+use overlay_tests::{objects, programs, wait};
 use serde_json::{Value, json};
 
 /// A pod that also mounts this volume at `/etc/other`.
@@ -113,7 +112,7 @@ pub(crate) fn a_change_may_overtake_its_secret(world: &World) -> Result<()> {
 pub(crate) fn the_example_hook_makes_helm_fail_and_revert(world: &World) -> Result<()> {
     let shop = Shop { world, namespace: "hook" };
     let chart = world.cluster.folder().join("helm-hook");
-    objects::output(Command::new("cp").arg("-r").arg(World::file("deploy/examples/helm-hook")).arg(&chart))?;
+    objects::output(programs::command("cp").arg("-r").arg(World::file("deploy/examples/helm-hook")).arg(&chart))?;
     let config_map = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: app}\ndata:\n  conf: {{ .Values.conf }}\n";
     fs::write(chart.join("templates/config-map.yaml"), config_map)?;
     let upgrade = |content: &str| {

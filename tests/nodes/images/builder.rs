@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use overlay_tests::cluster::image::Archive;
-use overlay_tests::programs::repository;
+use overlay_tests::programs::{self, repository};
 use tempfile::TempDir;
 
 pub(super) const DAEMON: &str = "overlay-daemon";
@@ -24,19 +24,19 @@ pub(super) struct Images {
 impl Images {
     /// This also downloads all crates, which later builds in a cluster's network could not.
     pub(super) fn build() -> Result<Self> {
-        let base = run(&mut Command::new(repository().join("tests/tools/base-image")))?;
+        let base = run(&mut programs::command(repository().join("tests/tools/base-image")))?;
         let options = [format!("--from={}", base.trim()), "--pull=never".to_owned(), "--network=host".to_owned()];
         let images = Self { options, folder: tempfile::tempdir()? };
         for program in [DAEMON, OPERATOR] {
             let image = format!("localhost/overlay-tests/{program}");
-            let mut build = Command::new("buildah");
+            let mut build = programs::command("buildah");
             build.args(["build", "--file=deploy/Dockerfile", "--layers", "--target", program, "--tag", &image]);
             build.args(&images.options).arg("--output").arg(images.files(program)).arg(".");
             run(build.current_dir(repository()).env("TMPDIR", LASTING_TMPDIR))?;
 
             let name = format!("{OWN_REGISTRY}/{program}:{}", env!("CARGO_PKG_VERSION"));
             let archive = format!("docker-archive:{}:{name}", images.archive(program).path.display());
-            run(Command::new("buildah").args(["push", "--quiet", &image, &archive]))?;
+            run(programs::command("buildah").args(["push", "--quiet", &image, &archive]))?;
         }
         Ok(images)
     }

@@ -1,10 +1,9 @@
 //! What the images of a release, and the archives that are made from them, contain.
 
 use std::fs;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use overlay_tests::programs::repository;
+use overlay_tests::programs::{self, repository};
 
 use super::builder::{DAEMON, Images, OPERATOR, run};
 
@@ -32,17 +31,17 @@ pub(super) fn images_have_the_licences(images: &Images) -> Result<()> {
 pub(super) fn archives_have_the_licences(images: &Images) -> Result<()> {
     for program in [DAEMON, OPERATOR] {
         let folder = tempfile::tempdir()?;
-        let mut package = Command::new(repository().join("deploy/package"));
+        let mut package = programs::command(repository().join("deploy/package"));
         run(package.current_dir(&folder).args(["archive", ".", program, "any"]).arg(images.files(program)))?;
         let archive = format!("{program}-{}-linux-any.tar.gz", env!("CARGO_PKG_VERSION"));
         let files = [program, "LICENSE-APACHE", "LICENSE-MIT", "LICENSES-CRATES.txt", "LICENSES-RUST.html"];
         // tar fails if one of the named files is missing.
-        run(Command::new("tar").current_dir(&folder).args(["--extract", "--file", &archive]).args(files))?;
+        run(programs::command("tar").current_dir(&folder).args(["--extract", "--file", &archive]).args(files))?;
     }
     Ok(())
 }
 
 pub(super) fn the_static_program_starts_in_an_empty_root(images: &Images) -> Result<()> {
     let root = images.files(DAEMON).join("static");
-    run(Command::new("chroot").arg(root).args(["/overlay-daemon", "--version"])).map(drop)
+    run(programs::command("chroot").arg(root).args(["/overlay-daemon", "--version"])).map(drop)
 }

@@ -2,14 +2,13 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use overlay_tests::cluster::world::World;
 use overlay_tests::manual::{Shell, Step};
 use overlay_tests::process::Process;
-use overlay_tests::programs::repository;
+use overlay_tests::programs::{self, repository};
 use overlay_tests::wait::{self, Poll};
 use serde_json::json;
 use tempfile::TempDir;
@@ -35,7 +34,7 @@ impl Site {
         let clone = tempfile::tempdir()?;
         let copy =
             "git ls-files -z --cached --others --exclude-standard | xargs -0 cp --parents --no-dereference -t \"$0\"";
-        run(Command::new("sh").args(["-c", copy]).arg(clone.path()).current_dir(repository()))?;
+        run(programs::command("sh").args(["-c", copy]).arg(clone.path()).current_dir(repository()))?;
 
         let world = World::start_empty(1)?;
         let mut shell = Shell::on_cluster(&world.cluster)?;

@@ -2,7 +2,6 @@
 //! messages. Every one of them must arrive exactly once.
 
 use std::collections::{HashMap, VecDeque};
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
@@ -17,6 +16,7 @@ use overlay_protocol::record::{Publish, Record};
 use overlay_protocol::status::ErrorBody;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::oap::{Received, TlsClient, request};
+use overlay_tests::programs;
 use overlay_tests::wait::{self, DEADLINE, Poll, now};
 use rustix::thread::gettid;
 
@@ -131,7 +131,8 @@ impl HonestClient {
 /// (`SCHED_IDLE`, sched(7)). Otherwise the latencies of a soak would show who gets a processor, not what
 /// the daemon does with it.
 fn yield_to_others() -> Result<()> {
-    let output = Command::new("chrt").args(["--idle", "--pid", "0", &gettid().to_string()]).output().context("chrt")?;
+    let output =
+        programs::command("chrt").args(["--idle", "--pid", "0", &gettid().to_string()]).output().context("chrt")?;
     ensure!(output.status.success(), "chrt: {}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }

@@ -64,7 +64,7 @@ fn a_follower_reaps_the_children_of_the_script_that_it_has_replaced() -> Result<
     let site = Site::start("replicas: 1")?;
     site.run("set edge/conf one")?;
     let follow = site.value("follow edge/conf live")?;
-    let mut script = Command::new("sh");
+    let mut script = overlay_tests::programs::command("sh");
     script.args(["-c", r#"sleep 1h & exec "$0" "$@""#]).arg(follow.get_program()).args(follow.get_args());
     let mut container = start(&site, &script)?;
     site.wait_for_file("live", "one")?;

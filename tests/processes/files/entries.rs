@@ -22,7 +22,7 @@ fn container_command() -> Vec<String> {
 fn mount(site: &Site, volumes: &[&str]) -> Result<()> {
     fs::set_permissions(site.path(""), PermissionsExt::from_mode(0o755))?;
     // A file that this process has written may be busy, since other tests fork meanwhile.
-    objects::output(Command::new("install").arg(built("overlay-daemon")?).arg(site.path("")))?;
+    objects::output(overlay_tests::programs::command("install").arg(built("overlay-daemon")?).arg(site.path("")))?;
     for volume in volumes {
         fs::create_dir(site.path(volume))?;
         fs::set_permissions(site.path(volume), PermissionsExt::from_mode(0o777))?;
@@ -47,7 +47,9 @@ fn a_pod_gets_its_files_before_prometheus_starts_and_keeps_them_when_it_refuses(
     let mut words = container_command();
     words.extend(["value", "follow", "--name", "pod", "--entries", &entries.to_string()].map(str::to_owned));
     // The probe has neither a mesh nor a token.
-    let probe = || Command::new("setpriv").args(&words).arg("--present").current_dir(site.path("")).output();
+    let probe = || {
+        overlay_tests::programs::command("setpriv").args(&words).arg("--present").current_dir(site.path("")).output()
+    };
     let sync_main = |interval: &str| {
         let rules = site.path("rules/rules.yml");
         let config = json!({"global": {"scrape_interval": interval}, "rule_files": [rules]});
@@ -111,7 +113,7 @@ fn a_cache_that_the_follower_cannot_delete_holds_up_no_version() -> Result<()> {
     let site = Site { folder: tempfile::tempdir_in("/tmp")?, ..Site::start("replicas: 1")? };
     mount(&site, &["volume"])?;
     let follow = |option: &str| {
-        let mut command = Command::new("setpriv");
+        let mut command = overlay_tests::programs::command("setpriv");
         site.in_pod(&mut command).env("OVERLAY_TOKEN_FILE", site.path("token")).args(container_command());
         objects::output(command.args(["value", "follow", "edge/code", "volume/live", option]))
     };
@@ -126,7 +128,7 @@ fn a_cache_that_the_follower_cannot_delete_holds_up_no_version() -> Result<()> {
         fs::set_permissions(site.path("volume/live/jobs/__pycache__"), PermissionsExt::from_mode(0o555))?;
         follow("--present")?;
     }
-    objects::output(Command::new("chmod").args(["-R", "u+w"]).arg(site.path("volume"))).map(drop)
+    objects::output(overlay_tests::programs::command("chmod").args(["-R", "u+w"]).arg(site.path("volume"))).map(drop)
 }
 
 #[test]
@@ -153,7 +155,7 @@ fn a_program_never_refuses_one_entry_because_of_another() -> Result<()> {
     let site = Site::start("replicas: 1")?;
     site.run("set edge/a 1")?;
     site.run("set edge/b 1")?;
-    objects::output(Command::new("mkfifo").arg(site.path("verdict")))?;
+    objects::output(overlay_tests::programs::command("mkfifo").arg(site.path("verdict")))?;
     let entries = json!([{"key": "edge/a", "path": "a"}, {"key": "edge/b", "path": "b"}]).to_string();
     let follower = Process::start("follower", &built("overlay-daemon")?, &site.path("follower.log"), |command| {
         site.in_pod(command).args(["value", "follow", "--entries", &entries]);

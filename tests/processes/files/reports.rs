@@ -99,8 +99,7 @@ fn the_right_to_report_allows_nothing_else_and_takes_no_room_from_values() -> Re
         ("value delete .overlay/reports/edge/*", "403"),
         ("put large", "403"),
     ] {
-        let error =
-            failure(&site.in_pod(&mut Command::new(built("overlay-daemon")?)).args(words.split(' ')).output()?)?;
+        let error = failure(&site.in_pod(&mut overlay_tests::programs::daemon()?).args(words.split(' ')).output()?)?;
         ensure!(error.contains(cause), "{words}: {error}");
     }
 
@@ -136,7 +135,7 @@ fn a_revert_is_not_applied_while_the_reverted_version_is_in_place() -> Result<()
     let site = Site::start("replicas: 1")?;
     site.run("set edge/conf good")?;
     let _follower = site.follow("pod", "edge/conf", &["--exec", "grep -q good live || cat verdict"])?;
-    objects::output(Command::new("mkfifo").arg(site.path("pod/verdict")))?;
+    objects::output(overlay_tests::programs::command("mkfifo").arg(site.path("pod/verdict")))?;
     site.wait_for_followers("edge/conf", "applied", 1)?;
 
     site.run("set edge/conf slow")?;

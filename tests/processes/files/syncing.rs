@@ -182,7 +182,7 @@ fn files_of_editors_and_excluded_ones_neither_join_nor_stop_a_sync() -> Result<(
     symlink("user@host.123", site.path("conf/sites/.#a.conf"))?;
     fs::DirBuilder::new().mode(0o000).create(site.path("conf/lost+found"))?;
     let sync = site.value("sync conf edge/conf")?;
-    let mut unprivileged = Command::new("setpriv");
+    let mut unprivileged = overlay_tests::programs::command("setpriv");
     // Root could read any folder.
     unprivileged.args(rustix::process::geteuid().is_root().then_some("--bounding-set=-all"));
     unprivileged.arg(sync.get_program()).args(sync.get_args()).current_dir(site.folder.path());

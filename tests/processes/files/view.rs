@@ -105,7 +105,7 @@ fn damaged_files_are_restored_and_the_edits_of_a_reload_are_not() -> Result<()> 
     site.wait_for_followers("edge/conf", "applied", 1)?;
     for (harm, loads) in [("true", 1), ("echo wrong > live/a", 2), ("rm -r live", 3), ("rm -r ../pod/..live* live", 4)]
     {
-        objects::output(Command::new("sh").args(["-c", harm]).current_dir(site.path("pod")))?;
+        objects::output(overlay_tests::programs::command("sh").args(["-c", harm]).current_dir(site.path("pod")))?;
         site.run("sync conf edge/conf")?;
         let status = site.wait_for_followers("edge/conf", "applied", 1)?;
         ensure!(site.read("pod/loads")? == "pod".repeat(loads) && status["followers"][0]["answer"] == "told", "{harm}");

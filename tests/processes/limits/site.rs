@@ -4,7 +4,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use overlay_client::ObjectName;
@@ -64,7 +63,7 @@ spec:
         let subject = Subject { file: self.mesh.folder().join(&key), key };
         fs::write(&subject.file, &subject.key)?;
         for template in commands {
-            let mut command = Command::new(programs::built("overlay-daemon")?);
+            let mut command = programs::daemon()?;
             command.args(subject.words(template)).args(["--timeout", "5m", "--socket"]).arg(&self.daemons[0].socket);
             let output = command.output()?;
             ensure!(output.status.success(), "{template}: {}", String::from_utf8_lossy(&output.stderr));

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use overlay_tests::local_mesh::{Mesh, one_mesh, runtime_folder};
@@ -37,9 +36,7 @@ fn an_edit_of_a_config_map_changes_the_files() -> Result<()> {
 
     // A late write of an earlier source looks the same as this one.
     let socket = &mesh.ready()?[0].socket;
-    let value = |words: &[&str]| {
-        output(Command::new(programs::built("overlay-daemon")?).arg("value").args(words).arg("--socket").arg(socket))
-    };
+    let value = |words: &[&str]| output(programs::daemon()?.arg("value").args(words).arg("--socket").arg(socket));
     value(&["set", "conf/app", "by somebody else"])?;
     wait::until_true("the ConfigMap to be written again", || Ok(value(&["get", "conf/app"])?.contains("two")))
 }
@@ -48,7 +45,7 @@ fn an_edit_of_a_config_map_changes_the_files() -> Result<()> {
 fn a_flag_of_a_config_map_is_json() -> Result<()> {
     let mesh = Mesh::start(&manifests("{a.txt: one}", "{dark: 'false'}"))?;
     let socket = &mesh.ready()?[0].socket;
-    let mut list = Command::new(programs::built("overlay-daemon")?);
+    let mut list = programs::daemon()?;
     let listed = output(list.args(["value", "list", "flags/dark", "-o", "json", "--socket"]).arg(socket))?;
     ensure!(listed.contains(r#""content_type":"application/json","data":false"#), "{listed}");
     Ok(())
@@ -71,7 +68,7 @@ fn the_changes_of_others_are_undone_and_named() -> Result<()> {
     let mesh = Mesh::start(&manifests("{a.txt: one}", "{dark: light, gone: x, same: x}"))?;
     let socket = &mesh.ready()?[0].socket;
     let value = |words: &str| {
-        let mut command = Command::new(programs::built("overlay-daemon")?);
+        let mut command = programs::daemon()?;
         output(command.arg("value").args(words.split(' ')).arg("--socket").arg(socket))
     };
     for words in ["set flags/dark black", "set flags/further x", "delete flags/gone", "delete conf/app", "set other x"]
@@ -179,7 +176,7 @@ fn a_wait_ends_only_when_the_edit_is_applied() -> Result<()> {
     let ready = mesh.event("ready")?;
     let root = Path::new(ready["sidecars"][0]["files"].as_str().context("no folder is named")?);
     let wait_for = |words: &str| {
-        let mut wait = Command::new(programs::built("overlay-operator")?);
+        let mut wait = programs::operator()?;
         output(wait.arg("wait").args(words.split(' ')).current_dir(mesh.folder()).env("XDG_RUNTIME_DIR", mesh.folder()))
     };
     let fails = |words: &str, reason: &str| {
@@ -233,7 +230,7 @@ fn a_wait_trusts_a_fresh_mesh_and_needs_only_one_of_its_daemons() -> Result<()> 
     let daemons = mesh.ready()?;
     let mut seconds = 3;
     let mut wait_for = |file: &str| -> Result<String> {
-        let mut wait = Command::new(programs::built("overlay-operator")?);
+        let mut wait = programs::operator()?;
         wait.args(["wait", "cm/settings", "--timeout", &format!("{seconds}s"), "-f", file]);
         let output = wait.current_dir(mesh.folder()).env("XDG_RUNTIME_DIR", mesh.folder()).output()?;
         let printed = String::from_utf8([output.stdout, output.stderr].concat())?;

@@ -11,9 +11,9 @@ use overlay_tests::{http, objects, profile, programs, wait};
 use rustix::process::{Pid, Signal, kill_process};
 
 pub(super) fn local(folder: &Path, arguments: &[&str]) -> Result<Command> {
-    let mut command = Command::new(programs::built("overlay-operator")?);
+    let mut command = programs::operator()?;
     command.arg("local").args(arguments).current_dir(folder).env("XDG_RUNTIME_DIR", folder).stdin(Stdio::null());
-    command.env("CLIENT", programs::built("overlay-daemon")?).env_remove("OVERLAY_SOCKET");
+    command.env("CLIENT", programs::built("overlay-daemon")?);
     Ok(command)
 }
 
@@ -63,8 +63,8 @@ fn a_command_does_not_take_a_local_mesh_for_the_sidecars_mesh_of_the_same_name()
     let sidecar = remote.event("ready")?["sidecars"][0].take();
     let text = |key: &str| sidecar[key].as_str().context("no sidecar");
 
-    let mut set = Command::new(programs::built("overlay-daemon")?);
-    set.args(["value", "set", "flag", "on"]).env("XDG_RUNTIME_DIR", namesake.folder()).env_remove("OVERLAY_SOCKET");
+    let mut set = programs::daemon()?;
+    set.args(["value", "set", "flag", "on"]).env("XDG_RUNTIME_DIR", namesake.folder());
     objects::output(set.env("OVERLAY_URL", text("url")?).env("OVERLAY_TOKEN_FILE", text("token_file")?))?;
     assert_eq!(objects::output(&mut objects::command(&remote_daemons[0].socket, &["value", "get", "flag"])?)?, "on");
     Ok(())
@@ -135,7 +135,7 @@ fn edits_apply_while_it_runs_and_keep_addresses_and_objects() -> Result<()> {
     assert_eq!(edit("replicas: 2, sidecar: {publish: [b]}, logging: {format: Text}")?, Some(2));
     ensure!(mesh.process_of(&daemons[0])? != first && !mesh.folder().join("overlay/default.mesh-2").exists());
     assert_eq!(publish()?, 200);
-    let mut has = Command::new(programs::built("overlay-daemon")?);
+    let mut has = programs::daemon()?;
     objects::output(has.args(["has", &name.to_string(), "--socket"]).arg(&daemons[0].socket)).map(drop)
 }
 

@@ -33,8 +33,8 @@ fn write_files(texts: &[&str]) -> Result<(tempfile::TempDir, Vec<PathBuf>)> {
 /// be empty afterwards.
 fn run_local(program: &Path, prepare: impl FnOnce(&mut Command)) -> Result<(Output, String)> {
     let folder = runtime_folder()?;
-    let mut command = Command::new(program);
-    command.arg("local").env("XDG_RUNTIME_DIR", folder.path()).env_remove("OVERLAY_DAEMON").stdin(Stdio::null());
+    let mut command = programs::command(program);
+    command.arg("local").env("XDG_RUNTIME_DIR", folder.path()).stdin(Stdio::null());
     prepare(&mut command);
     let output = command.output()?;
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -149,7 +149,7 @@ fn a_daemon_that_never_becomes_ready_fails_the_command() -> Result<()> {
 fn exit_when_ready_ends_with_success() -> Result<()> {
     let operator = programs::built("overlay-operator")?;
     let folder = runtime_folder()?;
-    let mut child = Command::new(&operator)
+    let mut child = programs::command(&operator)
         .args(["local", "-", "--exit-when-ready", "--output", "json", "--quiet"])
         .env("XDG_RUNTIME_DIR", folder.path())
         .stdin(Stdio::piped())

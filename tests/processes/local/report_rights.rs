@@ -1,6 +1,6 @@
 //! The rights to report of an account and of a namespace with the same name.
 
-use std::process::{Command, Output};
+use std::process::Output;
 
 use anyhow::{Context, Result, ensure};
 use overlay_tests::local_mesh::{Mesh, one_mesh};
@@ -16,7 +16,7 @@ const CONFIG_MAP: &str = "---\n{apiVersion: v1, kind: ConfigMap, metadata: {name
 fn report(ready: &Value, namespace: &str, key: &str) -> Result<Output> {
     let mut sidecars = ready["sidecars"].as_array().into_iter().flatten();
     let sidecar = sidecars.find(|sidecar| sidecar["namespace"] == namespace).context("no sidecar")?;
-    let mut command = Command::new(programs::built("overlay-daemon")?);
+    let mut command = programs::daemon()?;
     command.env("OVERLAY_URL", sidecar["url"].as_str().context("no URL")?);
     command.env("OVERLAY_TOKEN_FILE", sidecar["token_file"].as_str().context("no token")?);
     command.args(["value", "set", &format!(".overlay/reports/{key}"), r#"{"format": 1, "key": "conf"}"#]);

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use overlay_tests::local_mesh::{Mesh, one_mesh};
-use overlay_tests::programs::{ensure_same_members, recorded};
+use overlay_tests::programs::{self, ensure_same_members, recorded};
 use overlay_tests::{objects, profile};
 use serde_json::{Value, json};
 use walkdir::WalkDir;
@@ -28,7 +27,9 @@ impl Site {
     fn start(recording: &Path) -> Result<Self> {
         let mesh = Mesh::start(&one_mesh("mesh", profile::primary(), "replicas: 1"))?;
         for archive in ["originals.tar.gz", "followers.tar.gz"] {
-            objects::output(Command::new("tar").arg("-xpf").arg(recording.join(archive)).current_dir(mesh.folder()))?;
+            objects::output(
+                programs::command("tar").arg("-xpf").arg(recording.join(archive)).current_dir(mesh.folder()),
+            )?;
         }
         let socket = mesh.ready()?.swap_remove(0).socket;
         Ok(Self { mesh, socket, values: serde_json::from_slice(&fs::read(recording.join("values.json"))?)? })

@@ -48,7 +48,7 @@ fn run(command: &mut Command) -> Result<String> {
 #[ignore = "takes long: tests/run releases"]
 fn configuration_files_and_manifests_are_valid() -> Result<()> {
     for config in recorded("overlay.toml")? {
-        let mut check = Command::new(programs::built("overlay-daemon")?);
+        let mut check = programs::daemon()?;
         check.arg("check").arg("--config").arg(&config);
         run(check.arg("--peers").arg(config.with_file_name("peers.toml")))?;
     }
@@ -59,7 +59,7 @@ fn configuration_files_and_manifests_are_valid() -> Result<()> {
             let path = manifest?.path();
             let is_new = checked.insert(fs::read(&path)?);
             if is_new {
-                let mut local = Command::new(programs::built("overlay-operator")?);
+                let mut local = programs::operator()?;
                 run(local.args(["local", "--dry-run"]).arg(path))?;
             }
         }
@@ -93,7 +93,7 @@ fn the_secret_and_configuration_of_a_mesh_that_began_on_0_1_open() -> Result<()>
             fs::write(file(name), STANDARD.decode(encoded.as_str().context("no text")?)?)?;
         }
 
-        let mut check = Command::new(programs::built("overlay-daemon")?);
+        let mut check = programs::daemon()?;
         check.arg("check").arg("--config").arg(file("overlay.toml"));
         let output = run(check.arg("--peers").arg(file("peers-mesh-0.toml")))?;
         ensure!(output.contains("revoked/*"), "only overlay.toml.since-0.3 has the sources: {output}");
@@ -145,8 +145,7 @@ fn commands_work_with_stored_tokens() -> Result<()> {
     for stored in recorded("token")? {
         install(&stored)?;
         let place = stored.display().to_string();
-        run(Command::new(programs::built("overlay-daemon")?).args(["token", "inspect"]).arg(&file))
-            .context(place.clone())?;
+        run(programs::daemon()?.args(["token", "inspect"]).arg(&file)).context(place.clone())?;
         with_token(&["pub", "news", "hello"]).context(place.clone())?;
         with_token(&["sub", "news", "--since", "10m", "--count", "1"]).context(place.clone())?;
         with_token(&["status"]).context(place)?;
@@ -172,7 +171,7 @@ fn command_lines_succeed() -> Result<()> {
     let programs = programs::built("overlay-daemon")?;
     let path = format!("{}:{}", programs.with_file_name("").display(), std::env::var("PATH")?);
     for line in fs::read_to_string(of_previous_release("commands"))?.lines().filter(|line| !line.starts_with('#')) {
-        let mut shell = Command::new("bash");
+        let mut shell = programs::command("bash");
         shell.args(["-euo", "pipefail", "-c", line]).current_dir(mesh.folder()).env("PATH", &path);
         shell.env("XDG_RUNTIME_DIR", mesh.folder()).env("SOCKET", &daemon.socket).env("MANIFEST", &manifest);
         run(&mut shell).context(line.to_owned())?;
@@ -187,7 +186,7 @@ fn command_lines_succeed() -> Result<()> {
 }
 
 fn outputs_have_all_members(mesh: &Mesh, socket: &Path) -> Result<()> {
-    let daemon = || Ok::<_, anyhow::Error>(Command::new(programs::built("overlay-daemon")?));
+    let daemon = || Ok::<_, anyhow::Error>(programs::daemon()?);
     run(daemon()?.args(["pub", "outputs", "hello", "--socket"]).arg(socket))?;
     let subscribe = ["sub", "outputs", "--since", "10m", "--count", "1", "--output", "json", "--socket"];
     let received = run(daemon()?.args(subscribe).arg(socket).current_dir(mesh.folder()))?;
@@ -209,7 +208,7 @@ fn outputs_have_all_members(mesh: &Mesh, socket: &Path) -> Result<()> {
 /// accepted a peer.
 fn status_has_all_members<'a>(sockets: impl Iterator<Item = &'a Path>) -> Result<()> {
     for socket in sockets {
-        let mut command = Command::new(programs::built("overlay-daemon")?);
+        let mut command = programs::daemon()?;
         let printed = run(command.args(["status", "--output", "json", "--socket"]).arg(socket))?;
         let status: Value = serde_json::from_str(&printed)?;
         let sessions = status["sessions"].as_array().context("the status has no sessions")?;
@@ -336,7 +335,7 @@ fn saved_positions_are_read() -> Result<()> {
 #[test]
 #[ignore = "needs the feature jemalloc: tests/run releases"]
 fn the_allocator_has_its_settings() -> Result<()> {
-    let mut daemon = Command::new(programs::built("overlay-daemon")?);
+    let mut daemon = programs::daemon()?;
     let report = String::from_utf8(daemon.arg("--version").env("MALLOC_CONF", "confirm_conf:true").output()?.stderr)?;
     for setting in ["narenas:1", "tcache_max:4096", "dirty_decay_ms:5000", "thp:never"] {
         ensure!(report.contains(&format!("Set conf value: {setting}")), "{report}");

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result, anyhow};
 use base64::Engine;
@@ -66,7 +65,7 @@ impl Canary {
         let spec = format!("replicas: 1, sidecar: {{applications: [{{serviceAccount: app, values: {values}}}]}}");
         let mesh = Mesh::start(&one_mesh("mesh", profile::primary(), &spec))?;
         let archive = recording.join("volumes.tar.gz");
-        objects::output(Command::new("tar").arg("-xpf").arg(archive).current_dir(mesh.folder()))?;
+        objects::output(programs::command("tar").arg("-xpf").arg(archive).current_dir(mesh.folder()))?;
         let socket = mesh.ready()?.swap_remove(0).socket;
         let canary = Self { mesh, socket, pod: read(&recording.join("pod.json"))? };
         for key in [KEY, target_keys()?.new_version.as_str()] {

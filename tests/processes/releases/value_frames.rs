@@ -5,7 +5,7 @@ use std::fs;
 use std::io::Write;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use bytes::{Buf, Bytes};
@@ -200,7 +200,7 @@ fn commands_about_values_work_with_recorded_daemons() -> Result<()> {
     listener.set_nonblocking(true)?;
     for session in Session::all(&file)? {
         let place = session.name.clone();
-        let mut command = Command::new(programs::built("overlay-daemon")?);
+        let mut command = programs::daemon()?;
         command.arg("value").args(&session.arguments).args(["--timeout", "2m", "--socket"]).arg(&socket);
         command.arg("--token-file").arg(of_previous_release("token"));
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;

@@ -1,6 +1,6 @@
 //! Reads that the sidecar and the library answer from their copy.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use overlay_client::{Client, Endpoint, TokenFile, ValueError};
 use overlay_protocol::frame::{AppProto, Flags, Frame};
@@ -36,7 +36,7 @@ impl Target {
     }
 
     pub(super) fn create_token(&self, arguments: &[&str]) -> Result<String> {
-        let mut command = Command::new(programs::built("overlay-operator")?);
+        let mut command = programs::operator()?;
         command.args(["token", "create", "--file"]).arg(self.mesh.folder().join("mesh.yaml")).args(arguments);
         let output = command.env("XDG_RUNTIME_DIR", self.mesh.folder()).stdin(Stdio::null()).output()?;
         ensure!(output.status.success(), "{output:?}");

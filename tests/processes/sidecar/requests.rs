@@ -1,7 +1,5 @@
 //! Requests that the sidecar refuses, and what it says about them.
 
-use std::process::Command;
-
 use overlay_tests::http;
 
 use super::*;
@@ -54,7 +52,7 @@ fn the_answer_to_a_local_token_names_the_option_that_works() -> Result<()> {
     let file = mesh.folder().join("token.yaml");
     fs::write(&file, manifest)?;
     for (options, status) in [(&[][..], 401), (&["--sidecar"], 200)] {
-        let mut create = Command::new(programs::built("overlay-operator")?);
+        let mut create = programs::operator()?;
         create.args(["token", "create", "--publish", "a", "--file"]).arg(&file).args(options);
         let token = create.env("XDG_RUNTIME_DIR", socket.ancestors().nth(3).context("no folder")?).output()?.stdout;
         let answer = http::post(address, "/topics/a", str::from_utf8(&token)?.trim(), "hello")?;

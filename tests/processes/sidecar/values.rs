@@ -90,7 +90,7 @@ impl Application {
     }
 
     fn prepare(&self, arguments: &str) -> Result<Command> {
-        let mut command = Command::new(programs::built("overlay-daemon")?);
+        let mut command = programs::daemon()?;
         command.args(arguments.split(' ')).current_dir(self.mesh.folder()).stdin(Stdio::null());
         clear_environment(&mut command).env("OVERLAY_URL", &self.url).env("OVERLAY_TOKEN_FILE", &self.token_file);
         Ok(command)
@@ -267,7 +267,7 @@ fn a_large_value_is_an_object_without_any_right_for_objects() -> Result<()> {
             && put("/values/models/edge", &[0; 65_537])?["size"] == 65_537
     );
 
-    let mut remove = Command::new(programs::built("overlay-daemon")?);
+    let mut remove = programs::daemon()?;
     ensure!(remove.args(["remove", &first, "--socket"]).arg(&app.daemons[0].socket).status()?.success());
     wait::until_true("the content to be unknown", || {
         Ok(app.send("GET", "/values/models/prod", b"", &[])?.status() == 503)

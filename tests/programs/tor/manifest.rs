@@ -67,7 +67,7 @@ spec:
     let program = programs::built("overlay-operator")?;
     let mut operator = Process::start("overlay-operator local", &program, &folder.join("log"), |command| {
         command.arg("local").arg(&file).args(["--output", "json"]);
-        command.env("XDG_RUNTIME_DIR", folder).env_remove("OVERLAY_DAEMON").stdout(output);
+        command.env("XDG_RUNTIME_DIR", folder).stdout(output);
     })?;
     let ready: Value = wait::until("the daemon of the manifest to be ready", || {
         operator.check()?;

@@ -117,7 +117,7 @@ pub(crate) fn token_file(daemon: &Daemon) -> PathBuf {
 
 /// The command `overlay-daemon` for the daemon with this socket.
 pub(crate) fn command_at(socket: &Path, token: &Path, arguments: &[&str]) -> Result<Command> {
-    let mut command = Command::new("setpriv");
+    let mut command = programs::command("setpriv");
     command.args(["--pdeathsig", "KILL", "--"]).arg(programs::built("overlay-daemon")?).args(arguments);
     command.arg("--socket").arg(socket).arg("--token-file").arg(token).stdin(Stdio::null());
     Ok(command)

@@ -1,12 +1,12 @@
 //! `publisher.go` and `subscriber.go` as load on the mesh: two publishers and three subscribers, each with a sidecar.
 
 use std::path::PathBuf;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::world::{APPS, World};
+use crate::programs;
 use crate::wait::Poll;
 
 /// The image of the applications.
@@ -76,7 +76,7 @@ pub fn build(world: &World, program: &str) -> Result<PathBuf> {
 pub fn compile(world: &World, program: &str, source: &str) -> Result<PathBuf> {
     let output = world.cluster.folder().join(program);
     let source = World::file(source);
-    let mut go = Command::new("go");
+    let mut go = programs::command("go");
     let result = go.env("CGO_ENABLED", "0").args(["build", "-o"]).arg(&output).arg(source).output()?;
     ensure!(result.status.success(), "{}", String::from_utf8_lossy(&result.stderr));
     Ok(output)

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use rustix::process::{WaitOptions, wait};
@@ -11,7 +10,7 @@ use super::node::{CONTROL_PLANE_ADDRESS, Node};
 use super::{READY, RUNTIME, image, sandbox};
 use crate::control_plane::{ControlPlane, Reach};
 use crate::process::Process;
-use crate::programs::{Kubernetes, Parts};
+use crate::programs::{self, Kubernetes, Parts};
 use crate::wait::{Poll, until};
 
 /// `OVERLAYFS_SUPER_MAGIC` (statfs(2)).
@@ -92,7 +91,7 @@ fn start_node(programs: &Kubernetes, cluster: &Path, cgroup: &str, node: Node) -
     let config = |file: &str| format!("--config={}", folder.join(file).display());
     let containerd = start(folder, Path::new("containerd"), &[config("containerd.toml")])?;
     until("containerd", || {
-        Ok(match Command::new("ctr").args(["--address", RUNTIME, "version"]).output()? {
+        Ok(match programs::command("ctr").args(["--address", RUNTIME, "version"]).output()? {
             output if output.status.success() => Poll::Ready(()),
             output => Poll::Pending(String::from_utf8_lossy(&output.stderr).into_owned()),
         })

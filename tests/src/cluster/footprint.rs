@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::Result;
 
+use crate::programs;
 use crate::wait::{self, Poll};
 
 /// Settings that change all the time.
@@ -32,7 +32,7 @@ impl Footprint {
     /// A file cannot be read.
     pub fn take() -> Result<Self> {
         // The kernel loads the modules of this table when it is first read, and keeps them.
-        let _ = Command::new("iptables").args(["--table", "nat", "--list", "--numeric"]).output();
+        let _ = programs::command("iptables").args(["--table", "nat", "--list", "--numeric"]).output();
         // This module stays too, with its settings. If it cannot be loaded, the start of the cluster says so.
         let _ = super::kernel::filter_bridges();
         let mut facts = BTreeSet::new();

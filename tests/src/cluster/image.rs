@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use super::RUNTIME;
-use crate::programs::repository;
+use crate::programs::{self, repository};
 
 /// An image archive.
 #[derive(Clone, Debug)]
@@ -85,7 +85,7 @@ impl Archive {
 }
 
 fn script(name: &str, prepare: impl FnOnce(&mut Command)) -> Result<()> {
-    let mut command = Command::new(repository().join(name));
+    let mut command = programs::command(repository().join(name));
     prepare(&mut command);
     let output = command.output().with_context(|| format!("starting {name}"))?;
     if !output.status.success() {

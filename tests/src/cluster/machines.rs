@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
@@ -74,7 +74,7 @@ impl Cluster {
         let _ = fs::remove_file(folder.join(READY));
         let _ = self.route(&format!("ip link delete {link}"));
         let log = fs::File::options().create(true).append(true).open(folder.join("node.log"))?;
-        let mut command = Command::new("nsenter");
+        let mut command = programs::command("nsenter");
         command.arg(format!("--target={}", self.record.init())).args(["--net", "--mount", "--pid", "--"]);
         command.args(["setsid", "--fork", "unshare"]).args(sandbox::UNSHARE).arg(programs::built("cluster")?);
         command.arg(BOOT_NODE).arg(self.folder()).arg(self.record.cgroup()).arg(node.number().to_string());

@@ -95,7 +95,7 @@ impl Cluster {
         let (record, arguments) = prepare(name, nodes)?;
         let log = fs::File::create(record.folder().join("node.log"))?;
         // In its own session, so that Ctrl-C in this terminal does not reach it.
-        let mut command = Command::new("setsid");
+        let mut command = programs::command("setsid");
         command.arg("unshare").args(arguments).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let child = command.spawn().context("starting setsid")?;
         let cluster = Self::wait_until_ready(record.with_sandbox(child.id())?, None)?;
@@ -297,7 +297,7 @@ impl Drop for Cluster {
 }
 
 fn enter(process: u32, namespaces: &[&str], program: &Path) -> Command {
-    let mut command = Command::new("nsenter");
+    let mut command = programs::command("nsenter");
     command.arg(format!("--target={process}")).args(namespaces).arg("--").arg(program);
     command
 }

@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::world::{APPS, SYSTEM, World};
+use crate::programs;
 use crate::wait::{self, Poll};
 
 /// Waits until a query has a result.
@@ -62,7 +63,7 @@ pub fn install(world: &World) -> Result<()> {
     world.kubectl(&format!("apply --server-side -f {}", crds.display()))?;
     world.kubectl(&format!("wait --for=condition=Established --timeout=300s -f {}", crds.display()))?;
     // Neither conda-forge's program nor one that is compiled here knows its version. Only version 3 has this flag.
-    let help = std::process::Command::new(ours("prometheus")).arg("--help").output()?;
+    let help = programs::command(ours("prometheus")).arg("--help").output()?;
     let is_3 = String::from_utf8([help.stdout, help.stderr].concat())?.contains("--[no-]agent");
     let version = if is_3 { "v3.5.0" } else { "v2.34.0" };
     world.admin().apply("monitoring", &include_str!("prometheus.yaml").replace("VERSION", version))?;

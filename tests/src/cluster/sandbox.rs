@@ -6,12 +6,12 @@ use std::fs;
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
 use super::node::{CONTROL_PLANE_ADDRESS, Node};
 use crate::control_plane::CLUSTER_ENDPOINT;
+use crate::programs;
 use crate::wait::{self, Poll};
 
 /// Address of the control plane's default gateway, behind which is nothing.
@@ -221,7 +221,7 @@ fn remove_tree(cgroup: &Path) -> std::io::Result<()> {
 }
 
 pub(super) fn run(program: &str, arguments: &[&str]) -> Result<()> {
-    let output = Command::new(program).args(arguments).output().with_context(|| format!("starting {program}"))?;
+    let output = programs::command(program).args(arguments).output().with_context(|| format!("starting {program}"))?;
     if !output.status.success() {
         bail!("{program} {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim());
     }

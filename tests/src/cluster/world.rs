@@ -133,7 +133,7 @@ impl World {
         let mut command = self.admin().command();
         command.args(["exec", "-i", "-n", namespace, pod, "--", "overlay-daemon"]).args(arguments);
         // Ends the test if the command hangs.
-        let mut bounded = Command::new("timeout");
+        let mut bounded = programs::command("timeout");
         bounded.args(["--kill-after=5s", "300s"]).arg(command.get_program()).args(command.get_args());
         bounded
     }

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use overlay_tests::cluster::image;
 use overlay_tests::objects::output;
 use overlay_tests::operator::helm;
-use overlay_tests::programs::repository;
+use overlay_tests::programs::{self, repository};
 
 use super::super::world::World;
 use super::refusal;
@@ -19,7 +19,7 @@ const WARNING: &str = "has published no images";
 const NEW: &str = "ghcr.io/the-new-owner";
 
 fn shell(folder: &Path, script: &str) -> Command {
-    let mut command = Command::new("bash");
+    let mut command = programs::command("bash");
     command.args(["-e", "-o", "pipefail", "-c", script]).current_dir(folder);
     command
 }

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use overlay_tests::control_plane::ControlPlane;
 use overlay_tests::objects::output;
 use overlay_tests::operator::helm;
-use overlay_tests::programs::repository;
+use overlay_tests::programs::{self, repository};
 use overlay_tests::wait;
 use serde_json::{Value, json};
 
@@ -64,7 +64,7 @@ impl Laptop {
         let kubectl = self.plane.programs().program("kubectl");
         let programs = kubectl.parent().context("kubectl is in no folder")?;
         let fakes = repository().join("tests/api_server/control_plane/deploy");
-        let mut command = Command::new("bash");
+        let mut command = programs::command("bash");
         command.args(["-c", line]).current_dir(repository());
         command.env("PATH", format!("{}:{}:{}", fakes.display(), programs.display(), env::var("PATH")?));
         command.env("HOME", self.plane.folder()).env("KUBECONFIG", self.kubeconfig());

@@ -51,7 +51,7 @@ fn start() -> Result<Application> {
 fn delay(before: &[Value], after: &[Value], key: &str) -> Result<f64> {
     let end = |list: &[Value]| {
         let value = list.iter().find(|value| value["key"] == key).with_context(|| format!("{key} is missing"))?;
-        let mut date = Command::new("date");
+        let mut date = programs::command("date");
         date.args(["+%s.%N", "--date", value["expires"].as_str().unwrap_or_default()]);
         anyhow::Ok(overlay_tests::objects::output(&mut date)?.trim().parse::<f64>()?)
     };
@@ -75,7 +75,7 @@ fn a_backup_restores_every_value_after_a_data_loss() -> Result<()> {
     app.save_samples(&large, "value backup revoked/* -o saved.tar", Some("saved.tar"))?;
     let before = app.list("revoked/*")?;
     let backup = fs::read(path("saved.tar"))?;
-    let files = overlay_tests::objects::output(Command::new("tar").arg("-tf").arg(path("saved.tar")))?;
+    let files = overlay_tests::objects::output(programs::command("tar").arg("-tf").arg(path("saved.tar")))?;
     ensure!(files.lines().count() == 2 && files.ends_with("values.v1.ndjson\n"), "{files}");
     app.lose_everything()?;
 

@@ -232,7 +232,7 @@ fn a_source_begins_again_if_the_mesh_forgets_while_it_reads() -> Result<()> {
     let send = |method, path: &str, body| target.sidecar.send(method, path, body, &[("authorization", &token)]);
     let version = header(&send("POST", "/versions?prefix=a/*", "")?, "overlay-version").to_owned();
     // The first export lasts until the test ends it.
-    ensure!(Command::new("mkfifo").arg(folder.join("gate")).status()?.success());
+    ensure!(programs::command("mkfifo").arg(folder.join("gate")).status()?.success());
     let export = r#"if mkdir began; then cat gate; echo '{"a/old": 1}'; else echo '{"a/new": 1}'; fi"#;
     let mut source =
         Process::start("source", &programs::built("overlay-daemon")?, &folder.join("source"), |command| {

@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::io::Write;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use overlay_protocol::codec;
@@ -29,8 +28,6 @@ const MAX_UNCOUNTED_PERCENT: usize = 10;
 const MAX_OVERCOUNTED_FACTOR: usize = 2;
 /// The first requests of a kind fill caches and stacks, which belong to no record.
 const WARM_UP_BYTES: usize = 2 * MIB;
-/// The allocator returns free pages to the kernel after five seconds.
-const DECAY_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Lets `create` add a number of `records` to an empty daemon, and compares both accounts while its result lives.
 fn compare<T>(kind: &str, records: usize, create: impl FnOnce(&Daemon, &Dialer) -> Result<T>) -> Result<()> {
@@ -40,7 +37,8 @@ fn compare<T>(kind: &str, records: usize, create: impl FnOnce(&Daemon, &Dialer) 
         let taken_before = container.cgroup.usage()?.total();
         let _held = create(&daemon, &dialer)?;
 
-        let figures = wait::within(DECAY_DEADLINE, &format!("both accounts of {kind} to agree"), || {
+        // The allocator returns free pages to the kernel after five seconds.
+        let figures = wait::until(&format!("both accounts of {kind} to agree"), || {
             let counted = daemon.metric("overlay_memory_bytes")? as usize;
             let taken = container.cgroup.usage()?.total().saturating_sub(taken_before);
             let is_enough = taken <= counted + counted * MAX_UNCOUNTED_PERCENT / 100 + WARM_UP_BYTES;

@@ -79,15 +79,24 @@ impl Run {
     fn start() -> Result<Self> {
         let settings = Settings { replicas: 3, requests_per_second: 500, drain_timeout: "60s", greeting: "hello" };
         let mesh = Mesh::start(&settings.manifests())?;
-        let daemons = mesh.ready()?;
-        // A daemon is ready with its first peer.
-        wait::until_true("the whole mesh", || {
+        let daemons = mesh.whole()?;
+        wait::until_true("the gauges of a mesh at rest", || {
             Ok(daemons.iter().all(|daemon| daemon.metrics().and_then(|it| signals::check_gauges(&it)).is_ok()))
         })?;
         let sidecars: Vec<Value> = serde_json::from_value(mesh.event("ready")?["sidecars"].take())?;
         let shared = sidecars.iter().find(|sidecar| sidecar["name"] == "mesh-sidecar").context("no sidecar")?;
         let application = Application::start(text(shared, "url")?, text(shared, "token_file")?.into())?;
-        Ok(Self { application, mesh, settings, daemons, sidecars, judged_log: 0 })
+        let mut run = Self { application, mesh, settings, daemons, sidecars, judged_log: 0 };
+        run.judge_log(Tolerance::SlowStart)?;
+        Ok(run)
+    }
+
+    /// Checks the new lines of the log with a tolerance, so that later checks skip them.
+    fn judge_log(&mut self, tolerance: Tolerance) -> Result<()> {
+        let log = self.mesh.operator.log();
+        signals::check_log(&log[self.judged_log..], tolerance)?;
+        self.judged_log = log.rfind('\n').map_or(0, |end| end + 1);
+        Ok(())
     }
 
     /// Lets the application work until `is_done`, and fails as soon as anything is not silent.
@@ -199,9 +208,7 @@ impl Run {
         self.edit_config_map("restarted")?;
         self.application.wait_for_all_messages()?;
         wait::until_true("the sidecar to be ready", || Ok(self.application.why_not_ready()?.is_none()))?;
-        let log = self.mesh.operator.log();
-        signals::check_log(&log, Tolerance::SlowMove)?;
-        self.judged_log = log.rfind('\n').map_or(0, |end| end + 1);
+        self.judge_log(Tolerance::SlowMove)?;
         self.application.end_tolerance();
         ensure!(processes(self)?.iter().all(|process| !before.contains(process)), "a daemon has not restarted");
         Ok(())
@@ -252,8 +259,8 @@ fn renew_certificate(authority: &Authority, folder: &Path, identity: &str) -> Re
     replace(&folder.join("tls.crt"), authority.issue(&params, &key)?.pem())
 }
 
-#[test]
-fn a_healthy_mesh_is_silent() -> Result<()> {
+/// Starts a mesh, and does all that an administrator ordinarily does.
+fn operate() -> Result<Run> {
     let mut run = Run::start()?;
     run.raise_limit()?;
     run.edit_config_map("again")?;
@@ -261,6 +268,19 @@ fn a_healthy_mesh_is_silent() -> Result<()> {
     run.renew_tokens()?;
     run.renew_certificates()?;
     run.restart_daemons()?;
+    Ok(run)
+}
+
+#[test]
+fn a_healthy_mesh_is_silent() -> Result<()> {
+    operate()?.interrupt()
+}
+
+/// Some warnings come only after a minute, such as that of a peer which was removed and still counts as missing.
+#[test]
+#[ignore = "idles for a minute: tests/run processes"]
+fn a_healthy_mesh_stays_silent() -> Result<()> {
+    let mut run = operate()?;
     run.idle()?;
     run.interrupt()
 }

@@ -157,6 +157,24 @@ impl Mesh {
         Ok(serde_json::from_value(event["daemons"].clone())?)
     }
 
+    /// Waits until each daemon has all its peers and is current, and returns the daemons. A ready daemon may have only its
+    /// first peer, and may still be catching up.
+    ///
+    /// # Errors
+    /// That does not happen.
+    pub fn whole(&self) -> Result<Vec<Daemon>> {
+        let daemons = self.ready()?;
+        for daemon in &daemons {
+            wait::until_true(&format!("{} to have all its peers and be current", daemon.name), || {
+                let Ok(metrics) = daemon.metrics() else { return Ok(false) };
+                let value = |name| crate::http::metric_sum(&metrics, name).context(name);
+                let has_all_peers = value("overlay_peers_connected")? == value("overlay_peers_configured")?;
+                Ok(has_all_peers && value("overlay_not_current")? == 0.0)
+            })?;
+        }
+        Ok(daemons)
+    }
+
     /// Waits for the first event of a kind.
     ///
     /// # Errors

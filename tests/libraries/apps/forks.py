@@ -8,6 +8,7 @@ import sys
 import threading
 import time
 import traceback
+from unittest import mock
 
 from rustyonions_overlay import Client, OverlayError
 
@@ -26,9 +27,11 @@ def in_child(check):
         os._exit(2)
 
 
-def in_some_child(check):
-    """For what a busy machine can prevent."""
-    return any(in_child(check) for _ in range(20))
+def endless_wait():
+    """A child's first read waits a second for the values. Without that limit, the machine's speed plays no part: a read
+    either gets the values, or hangs until `in_child` ends it.
+    """
+    return mock.patch("rustyonions_overlay._watch._FORK_TIMEOUT", 3600.0)
 
 
 def works(cache):
@@ -98,14 +101,15 @@ def with_waiting_keys_and_counts(name):
     cache.invalidate("last")
 
 
+@endless_wait()
 def and_read_a_watch_at_once(name):
     client = Client()
     client.set(name, "on")
     watch = client.watch(name)
     for has_value in [lambda: watch.get(name).value, lambda: watch.list().values, lambda: watch.current]:
-        assert in_some_child(has_value)
+        assert in_child(has_value)
     # A worker of RQ forks again for each job.
-    assert in_some_child(lambda: watch.current and in_child(lambda: watch.get(name).value))
+    assert in_child(lambda: watch.current and in_child(lambda: watch.get(name).value))
 
 
 def and_read_a_watch_without_a_sidecar(name):
@@ -116,21 +120,21 @@ def and_read_a_watch_without_a_sidecar(name):
     # If each read waited, the child would not end in time.
     assert in_child(lambda: not any(watch.get(name).current for _ in range(100)))
 
-    async def has_not_waited():
-        began = time.monotonic()
-        watch.get(name)
-        return time.monotonic() - began < 0.9
+    async def read_in_a_loop():
+        return not watch.get(name).current
 
-    assert in_some_child(lambda: asyncio.run(has_not_waited()))
+    with endless_wait():
+        assert in_child(lambda: asyncio.run(read_in_a_loop()))
 
 
+@endless_wait()
 def and_read_a_watch_in_its_callback(name):
-    """A callback that waited for its own thread would use up the second of the first reader."""
+    """A callback that waited for its own thread would hang."""
     client = Client()
     client.set(name, "on")
     watches = []
     watches.append(client.watch(name, on_change=lambda key, _: [watch.get(key) for watch in watches]))
-    assert in_some_child(lambda: watches[0].get(name).current)
+    assert in_child(lambda: watches[0].get(name).current)
 
 
 globals()[sys.argv[1]](sys.argv[2])

@@ -1,5 +1,7 @@
 //! Two short cases, which CI runs.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use overlay_protocol::counts::Cause;
 use overlay_tests::http;
@@ -11,6 +13,8 @@ use super::mesh::{gauge, service};
 use super::world::World;
 
 const TOPIC: &str = "revocations";
+/// A subscription that may lack a message of this age says that it is not current.
+const PROMISE: Duration = Duration::from_secs(10);
 
 fn partitioned() -> Content {
     Content::NotCurrent { reason: "partition".to_owned() }
@@ -29,6 +33,7 @@ fn a_subscriber_is_told_of_a_partition_and_then_gets_what_it_missed() -> Result<
         world.say("two daemons are cut off, and accept the only message of a publisher");
         world.mesh.network.cut(&[a, b], &[c, d, e])?;
         let message = world.publisher(near, TOPIC).publish()?;
+        ensure_doubt_within_promise(world, far)?;
         world.wait_for_state(&partitioned())?;
         wait_for_monitoring(world, far, true)?;
         world.wait_until_true("the sidecar to log it", |world| {
@@ -50,7 +55,7 @@ fn a_subscriber_is_told_of_a_partition_and_then_gets_what_it_missed() -> Result<
         // A repetition or a gap would come before this message.
         world.publisher(near, TOPIC).publish()?;
         let counts = world.settle()?.remove(0);
-        ensure!((counts.delivered, counts.reported, counts.gaps) == (2, 0, 0), "{counts:?}");
+        ensure!((counts.delivered, counts.reported, counts.gaps) == (3, 0, 0), "{counts:?}");
         ensure_counted_position(world)
     })
 }
@@ -93,6 +98,17 @@ fn a_sidecar_leaves_an_isolated_daemon_and_reports_a_message_that_died_with_its_
         ensure!((counts.delivered, counts.reported) == (3, 1), "{counts:?}");
         ensure_counted_position(world)
     })
+}
+
+/// Checks that the subscription is in doubt [`PROMISE`] from now. The doubt must come before a message that is sent at
+/// that time through its own sidecar. A slow machine delays both alike, so the check needs no margin.
+fn ensure_doubt_within_promise(world: &mut World, sidecar: Host) -> Result<()> {
+    let due = world.now() + PROMISE;
+    world.wait_until_true("the promised time", |world| Ok(world.now() >= due))?;
+    let later = world.publisher(sidecar, TOPIC).publish()?;
+    world.wait_for_message(later)?;
+    ensure!(world.subscribers[0].state() != Some(Content::Current), "the subscription is current after {PROMISE:?}");
+    Ok(())
 }
 
 /// Waits until the sidecar's `/readyz`, its gauge and that of each daemon agree on whether there is a partition.

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crate::partitions::history::{Content, Event, History, MessageId, Request};
 
-/// A current subscription has what was accepted this long ago. The promise is 10 s; the rest is for busy machines.
+/// A current subscription has what was accepted this long ago. The promise is 10 s for each fault, and this checker
+/// sees overlapping faults and late readers too. `cases` checks the 10 s for one cut.
 pub(crate) const CURRENT_WITHIN: Duration = Duration::from_secs(30);
 /// Maximum size of a position in a settled mesh of five.
 const MAX_POSITION_BYTES: usize = 200;

@@ -62,12 +62,13 @@ fn a_subscription_says_when_its_daemon_is_silent_and_when_it_is_back() -> Result
     Ok(())
 }
 
-/// The daemon never answers again during the test, so the messages can only come from another one.
+/// The publisher and the subscription each choose a daemon of their own, so the test silences those in turn. Meanwhile,
+/// a message can only pass through the others.
 #[test]
 fn publishers_and_subscriptions_leave_a_silent_daemon() -> Result<()> {
     let spec = r#"replicas: 3, readiness: {minPeers: 2}, sidecar: {publish: ["*"], subscribe: ["*"]}"#;
     let mesh = Mesh::start(&one_mesh("mesh", profile::primary(), spec))?;
-    let daemons = mesh.ready()?;
+    let daemons = mesh.whole()?;
     let ready = mesh.event("ready")?;
     let [url, token] = ["url", "token_file"].map(|key| ready["sidecars"][0][key].as_str().context("no sidecar"));
     let url = url?;
@@ -76,28 +77,37 @@ fn publishers_and_subscriptions_leave_a_silent_daemon() -> Result<()> {
     let response = request.header("authorization", &token).header("accept", "application/x-ndjson").call()?;
     let mut lines = BufReader::new(response.into_body().into_reader()).lines().map(|line| Ok(line?));
     wait_for(&mut lines, |state| state["current"] == true)?;
-    let mut deliver = |message: &str| {
+    let deliver = |message: &str, lines: &mut dyn Iterator<Item = Result<String>>| {
         let answer = agent().post(format!("{url}/topics/news")).header("authorization", &token).send(message)?;
         ensure!(answer.status() == 200, "{answer:?}");
-        let is_other = |line: &Result<String>| line.as_ref().map_or(true, |line| !line.contains("overlay.position"));
-        let event: Value = lines.find(is_other).context("the response has ended")??.parse()?;
-        ensure!(event["data"] == message, "{event}");
-        Ok(())
-    };
-    deliver("before")?;
-
-    let has_streams = |session: &Value| session["kind"] == "client" && session["streams"] != 0;
-    let used = wait::until("the daemon of the sidecar", || {
-        for daemon in &daemons {
-            let report = status::report(&daemon.socket, None)?;
-            if report["sessions"].as_array().into_iter().flatten().filter(|one| has_streams(one)).count() == 2 {
-                return Ok(Poll::Ready(mesh.process_of(daemon)?));
+        loop {
+            let line = lines.next().context("the response has ended")??;
+            if !line.contains("overlay.position") {
+                ensure!(line.parse::<Value>()?["data"] == message, "{line}");
+                return Ok(());
             }
         }
-        Ok(Poll::Pending("none has both its sessions".to_owned()))
-    })?;
-    kill_process(used, Signal::STOP)?;
-    let result = deliver("after").and_then(|()| wait_for(&mut lines, |state| state["current"] == true));
-    kill_process(used, Signal::CONT)?;
-    result.map(drop)
+    };
+    deliver("before", &mut lines)?;
+
+    let mut used = Vec::new();
+    for daemon in &daemons {
+        let report = status::report(&daemon.socket, None)?;
+        let mut sessions = report["sessions"].as_array().into_iter().flatten();
+        if sessions.any(|session| session["kind"] == "client" && session["streams"] != 0) {
+            used.push(daemon);
+        }
+    }
+    ensure!(!used.is_empty(), "no daemon has a session of the sidecar");
+    for daemon in used {
+        // The other two must be able to confirm each other.
+        mesh.whole()?;
+        let process = mesh.process_of(daemon)?;
+        kill_process(process, Signal::STOP)?;
+        let delivered = deliver(&format!("without {}", daemon.name), &mut lines);
+        let result = delivered.and_then(|()| wait_for(&mut lines, |state| state["current"] == true));
+        kill_process(process, Signal::CONT)?;
+        result?;
+    }
+    Ok(())
 }

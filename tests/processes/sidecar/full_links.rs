@@ -1,6 +1,7 @@
 //! Real daemons and sidecars at the gossip cap.
 
 use std::collections::BTreeSet;
+use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 
 use overlay_tests::{http, status};
@@ -8,9 +9,9 @@ use overlay_tests::{http, status};
 use super::*;
 use crate::limits::tap::Tap;
 
-/// A message takes five frames, so the cap passes four a second.
-const SPEC: &str =
-    r#"replicas: 3, gossip: {burstFrames: 20}, sidecar: {applications: [{serviceAccount: cart, publish: ["*"]}]}"#;
+/// A message takes five frames, so the cap passes four a second. No message expires, however long the test takes.
+const SPEC: &str = r#"replicas: 3, gossip: {burstFrames: 20, dedupe: {window: 1h}},
+  sidecar: {applications: [{serviceAccount: cart, publish: ["*"]}]}"#;
 const SIZE: usize = 256 << 10;
 /// The messages that are posted at once.
 const BURST: usize = 28;
@@ -44,19 +45,24 @@ fn post_quietly(mesh: &Mesh) -> Result<String> {
     Ok(answer["id"].as_str().with_context(|| answer.to_string())?.to_owned())
 }
 
-/// Subscribes to all topics.
-fn subscribe(sidecar: &Sidecar, token: &str) -> Result<impl BufRead + use<>> {
+/// Subscribes to all topics, and reads the events as they come. A subscriber that read only at the end could fall behind
+/// the history, and would rightly get a gap.
+fn subscribe(sidecar: &Sidecar, token: &str) -> Result<Receiver<String>> {
+    const MAX_LINES: usize = 4_096;
     let headers = [("authorization", token), ("accept", "application/x-ndjson")];
     let response = sidecar.send("GET", "/messages?topic=*", "", &headers)?;
     ensure!(response.status() == 200, "{response:?}");
-    Ok(BufReader::new(response.into_body().into_reader()))
+    let mut lines = BufReader::new(response.into_body().into_reader()).lines().map_while(Result::ok);
+    let (sender, receiver) = sync_channel(MAX_LINES);
+    // The thread ends with the sidecar.
+    thread::spawn(move || lines.try_for_each(|line| sender.send(line)));
+    Ok(receiver)
 }
 
-fn receive_each_once(events: impl BufRead, accepted: &BTreeSet<String>) -> Result<()> {
+fn receive_each_once(lines: &Receiver<String>, accepted: &BTreeSet<String>) -> Result<()> {
     let mut received = BTreeSet::new();
-    let mut lines = events.lines();
     while !accepted.is_subset(&received) {
-        let line = lines.next().context("the subscription has ended")??;
+        let line = lines.recv().context("the subscription has ended")?;
         if line.is_empty() {
             continue;
         }
@@ -74,7 +80,7 @@ fn receive_each_once(events: impl BufRead, accepted: &BTreeSet<String>) -> Resul
 #[test]
 fn at_the_cap_refusals_are_counted_and_every_accepted_message_arrives() -> Result<()> {
     let mesh = Mesh::start(&one_mesh("mesh", profile::primary(), SPEC))?;
-    let daemons = mesh.ready()?;
+    let daemons = mesh.whole()?;
     let socket = mesh.folder().join("tap");
     let tap = Tap::start(&socket, &daemons[0].socket)?;
     let sidecar = Sidecar::at(&socket, &mesh.folder().join("flooder"))?;
@@ -124,7 +130,7 @@ fn at_the_cap_refusals_are_counted_and_every_accepted_message_arrives() -> Resul
     ensure!(quiet["application"] == "cart" && address.ip().is_loopback(), "{quiet}");
 
     for (events, _sidecar) in subscribers {
-        receive_each_once(events, &accepted)?;
+        receive_each_once(&events, &accepted)?;
     }
     Ok(())
 }

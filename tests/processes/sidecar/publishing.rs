@@ -1,6 +1,7 @@
 //! Bursts, idempotency keys, and what publishers and subscribers of earlier versions rely on.
 
 use overlay_tests::daemon::{Daemon, raise_open_files_limit};
+use rustix::process::Signal;
 
 use super::*;
 
@@ -12,11 +13,14 @@ fn a_burst_gets_429_and_leaves_other_topics_their_turn() -> Result<()> {
     let sidecar = Sidecar::at(&daemon.socket(), &daemon.folder().join("sidecar"))?;
     let token = format!("Bearer {}", str::from_utf8(&daemon.local_token()?)?);
     let mut requests = (0..=600).map(|_| RawRequest::connect(&sidecar)).collect::<Result<Vec<_>>>()?;
+    // The requests arrive at the same moment, however slowly this test writes them.
+    sidecar.process.signal(Signal::STOP);
     for (number, request) in requests.iter_mut().enumerate() {
         let key = if number % 2 == 0 { String::new() } else { format!("idempotency-key: {number}\r\n") };
         request.begin(if number < 600 { "cache" } else { "revoked" }, &token, &key)?;
         request.send_body()?;
     }
+    sidecar.process.signal(Signal::CONT);
     let (status, answer) = requests.pop().context("no request")?.answer()?;
     ensure!(status == 200, "{answer}");
     let mut waits = Vec::new();

@@ -14,10 +14,16 @@ const ABOUT_THE_MACHINE: [&str; 2] = ["amnesia: ", "bus: the hub has not answere
 /// take longer on a busy machine. The simulator checks in virtual time that a restart needs no more than that.
 const SLOW_MOVE: [Cause; 4] = [Cause::Disconnected, Cause::Starting, Cause::Behind, Cause::UnknownPosition];
 
+/// `local` starts the followers once all daemons are ready. On a busy machine, a ready daemon may still lack some peers or
+/// their values, and then reports one of these.
+const SLOW_START: [Cause; 4] = [Cause::Starting, Cause::Isolated, Cause::Partition, Cause::Behind];
+
 /// Which doubts are accepted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Tolerance {
     None,
+    /// Those of a mesh that is slow to become whole.
+    SlowStart,
     /// Those of a client that is slow to move to another daemon.
     SlowMove,
 }
@@ -25,8 +31,12 @@ pub(super) enum Tolerance {
 impl Tolerance {
     /// Whether a line or an event tells of such a doubt.
     pub(super) fn excuses(self, text: &str) -> bool {
-        let is_slow_move = SLOW_MOVE.iter().any(|cause| text.contains(cause.detail()));
-        self == Self::SlowMove && (is_slow_move || text.ends_with("all subscriptions are current again"))
+        let names_any = |causes: &[Cause]| causes.iter().any(|cause| text.contains(cause.detail()));
+        match self {
+            Self::None => false,
+            Self::SlowStart => names_any(&SLOW_START),
+            Self::SlowMove => names_any(&SLOW_MOVE) || text.ends_with("all subscriptions are current again"),
+        }
     }
 }
 

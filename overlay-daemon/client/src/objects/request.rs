@@ -249,7 +249,8 @@ impl Objects {
             _ => None,
         };
         let daemons = self.connector.connect_to_each(MAX_COMPARED).await.into_iter();
-        let mut answers = timely_answers(daemons.map(|daemon| async { ask(daemon.await).await }).collect()).await;
+        let questions = daemons.map(|daemon| async { ask(daemon.await).await }).collect();
+        let mut answers = timely_answers(questions, self.timeout.max(COMPARE_TIMEOUT)).await;
         // Among daemons with the same capacity, chance decides.
         fastrand::shuffle(&mut answers);
         answers.sort_by_key(|(bytes, _)| *bytes);
@@ -262,11 +263,11 @@ impl Objects {
     }
 }
 
-/// Collects the first answer, and those that follow it within [`COMPARE_TIMEOUT`]. A silent daemon then delays a put only
-/// briefly, and a client to which all daemons are slow still compares them. Each question has timeouts of its own.
-async fn timely_answers<T>(questions: FuturesUnordered<impl Future<Output = Option<T>>>) -> Vec<T> {
+/// Waits up to `patience` for the first answer, and collects those that follow it within [`COMPARE_TIMEOUT`]. A silent
+/// daemon then delays a put only briefly, and a client to which all daemons are slow still compares them.
+async fn timely_answers<T>(questions: FuturesUnordered<impl Future<Output = Option<T>>>, patience: Duration) -> Vec<T> {
     let mut answers = questions.filter_map(std::future::ready);
-    let Some(first) = answers.next().await else { return Vec::new() };
+    let Ok(Some(first)) = timeout(patience, answers.next()).await else { return Vec::new() };
     let mut timely: Vec<T> = answers.take_until(sleep(COMPARE_TIMEOUT)).collect().await;
     timely.push(first);
     timely
@@ -283,14 +284,15 @@ mod tests {
             sleep(Duration::from_secs(delay?)).await;
             delay
         };
-        let cases: [(&[Option<u64>], &[u64]); 4] = [
+        let cases: [(&[Option<u64>], &[u64]); 5] = [
             (&[Some(0), Some(1), Some(9)], &[0, 1]),
             (&[Some(5), Some(4), Some(9)], &[4, 5]),
             (&[None, Some(4)], &[4]),
             (&[None, None], &[]),
+            (&[None, Some(9)], &[]),
         ];
         for (delays, expected) in cases {
-            let mut answers = timely_answers(delays.iter().copied().map(ask).collect()).await;
+            let mut answers = timely_answers(delays.iter().copied().map(ask).collect(), Duration::from_secs(8)).await;
             answers.sort_unstable();
             assert_eq!(answers, expected, "{delays:?}");
         }

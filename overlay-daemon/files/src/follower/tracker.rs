@@ -122,7 +122,7 @@ impl<'a> Tracker<'a> {
     /// # Errors
     /// The mesh refuses the token of the first watch, and `retries_refusals` is off.
     pub(super) async fn run(mut self, report: Option<&ReportOptions>) -> Result<Infallible, ValueError> {
-        self.read_token(report);
+        self.update_target_access(report);
         let mut changes = self.open_watch();
         // A pod retries a refusal, since the kubelet may bring a new token.
         if self.options.retries_refusals {
@@ -135,7 +135,7 @@ impl<'a> Tracker<'a> {
             if let Some(volumes) = self.volumes.read_if_switched().await {
                 self.update(|tracked| tracked.selector.handle_volumes(volumes));
             }
-            let needs_other_keys = self.read_token(report);
+            let needs_other_keys = self.update_target_access(report);
             if needs_other_keys {
                 self.handle_end_of_watch();
                 changes = self.open_watch();
@@ -178,7 +178,7 @@ impl<'a> Tracker<'a> {
 
     /// Reads the token, which the kubelet may have replaced. Returns whether the access to targets has changed. A token
     /// that can't be read leaves the access as it is.
-    fn read_token(&mut self, report: Option<&ReportOptions>) -> bool {
+    fn update_target_access(&mut self, report: Option<&ReportOptions>) -> bool {
         let Some(report) = report else { return false };
         let Ok(token) = report.token.read() else { return false };
         let keys = TargetKeys::of(self.options.key.as_str()).filter(|keys| keys.are_granted_by(&token));

@@ -107,7 +107,8 @@ fn ensure_doubt_within_promise(world: &mut World, sidecar: Host) -> Result<()> {
     world.wait_until_true("the promised time", |world| Ok(world.now() >= due))?;
     let later = world.publisher(sidecar, TOPIC).publish()?;
     world.wait_for_message(later)?;
-    ensure!(world.subscribers[0].state() != Some(Content::Current), "the subscription is current after {PROMISE:?}");
+    let state = world.subscribers[0].state();
+    ensure!(matches!(state, Some(Content::NotCurrent { .. })), "after {PROMISE:?}, the state is {state:?}");
     Ok(())
 }
 

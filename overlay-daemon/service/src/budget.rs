@@ -100,7 +100,7 @@ pub struct Limits {
 /// The bytes that a process holds, and their limit.
 pub struct Budget {
     counter: ByteCounter,
-    /// The part of the counter that the buffers of clients' sockets may take.
+    /// The part of the counter that the buffers of sockets may take.
     socket_buffers: ByteCounter,
     limit: AtomicU64,
     process_limit: AtomicU64,
@@ -230,7 +230,8 @@ impl Budget {
     }
 
     /// Notes that some counted bytes are for the buffers of a socket. The measurement takes those for full.
-    pub(crate) fn mark_socket_buffers(&self, bytes: usize) -> CountedBytes {
+    #[must_use]
+    pub fn mark_socket_buffers(&self, bytes: usize) -> CountedBytes {
         self.socket_buffers.count(bytes)
     }
 

@@ -38,7 +38,7 @@ const RESERVED_REQUESTS: usize = SPARES - 8;
 const PERMITS_WITHOUT_LENGTH: u32 = 8;
 /// A request with a larger body is an upload.
 pub(super) const SMALL_BODY_BYTES: usize = 16 << 10;
-/// Stalled connections are closed as soon as the budget is overdrawn. Only if the overdraft exceeds this do others give way.
+/// Any excess of the budget closes stalled connections. Others give way only if the overdraft is larger than this.
 pub(super) const TOLERATED_OVERDRAFT: u64 = 1 << 20;
 
 /// What the receive buffer and the server hold of a body that waits.
@@ -106,6 +106,7 @@ pub(super) struct Requests {
 pub(super) struct AdmittedRequest<'a> {
     _memory: CountedBytes,
     _upload: Option<CountedBytes>,
+    _receive_buffer: Option<CountedBytes>,
     /// A request beyond the budget has a permit.
     _reserved: Option<SemaphorePermit<'a>>,
 }
@@ -144,7 +145,13 @@ impl Requests {
             reserved = Some(permit);
         }
         let upload = (!is_small).then(|| self.uploads.count(SERVED_BYTES + bytes));
-        Ok(AdmittedRequest { _memory: budget.count(bytes), _upload: upload, _reserved: reserved })
+        let receive_buffer = (!is_small).then(|| budget.mark_socket_buffers(RECEIVE_BUFFER_BYTES));
+        Ok(AdmittedRequest {
+            _memory: budget.count(bytes),
+            _upload: upload,
+            _receive_buffer: receive_buffer,
+            _reserved: reserved,
+        })
     }
 }
 

@@ -32,12 +32,14 @@ pub(crate) struct ReceiveBuffer {
     pub(crate) bytes: usize,
     _large: Option<OwnedSemaphorePermit>,
     memory: CountedBytes,
+    socket_buffers: CountedBytes,
 }
 
 impl ReceiveBuffer {
     /// Counts it from now on.
     pub(crate) fn count(&mut self) {
         self.memory.set(self.bytes);
+        self.socket_buffers.set(self.bytes);
     }
 }
 
@@ -67,7 +69,13 @@ impl ReceiveBuffers {
         let bytes = if large.is_some() { large_bytes } else { SMALL_BYTES };
         // A size that a program asks for is capped by net.core.rmem_max, which is often too low for a long link.
         let is_left_to_kernel = budget.limit().is_none() || self.max_tuned_bytes.is_some_and(|max| max <= bytes);
-        ReceiveBuffer { size: (!is_left_to_kernel).then_some(bytes), bytes, _large: large, memory: budget.count(0) }
+        ReceiveBuffer {
+            size: (!is_left_to_kernel).then_some(bytes),
+            bytes,
+            _large: large,
+            memory: budget.count(0),
+            socket_buffers: budget.mark_socket_buffers(0),
+        }
     }
 }
 

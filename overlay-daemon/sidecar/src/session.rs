@@ -67,7 +67,8 @@ async fn connect(sidecar: &Sidecar) -> Result<Tunnel, Problem> {
     let connected = connected.map_err(|_| Problem::unavailable("no daemon answers the sidecar"))?;
     let connection =
         connected.map_err(|error| Problem::unavailable(format!("the sidecar reaches no daemon: {error}")))?;
-    memory::check(&sidecar.budget, Priority::Lasting, Tunnel::BYTES + buffer.bytes)?;
+    // Others may have taken the room meanwhile.
+    drop(memory::evict_and_admit(&sidecar.budget, Priority::Lasting, Tunnel::BYTES + buffer.bytes)?);
     counted.set(own_bytes);
     buffer.count();
     Ok(Tunnel::new(sidecar.metrics.sessions().observe(connection), (permit, counted, buffer)))

@@ -11,12 +11,12 @@ use tokio::time::Instant;
 
 use super::cgroup::{Cgroup, KernelMemory, read_if_present};
 
-/// What the process takes without any client.
+/// What the process takes without any client, and some slack of its allocator.
 const PROCESS_BYTES: u64 = 4 << 20;
 /// What a step may take without asking the budget. A step parses or renders one head, message or value, and never waits. The
 /// process has one thread, and so takes one step at a time.
 pub const STEP_BYTES: usize = 13 << 18;
-/// What the spare connections with their requests take beyond the budget.
+/// What the spare connections with their requests take beyond the budget. They begin 1/64 below it, where admission ends.
 pub(super) const SPARE_BYTES: u64 = 5 << 18;
 /// A limit below 32 MiB leaves less.
 const MIN_MARGIN_BYTES: u64 = STEP_BYTES as u64 + SPARE_BYTES;
@@ -50,7 +50,7 @@ pub(super) fn budget_in(memory_limit: u64) -> u64 {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Count {
     pub(super) total: u64,
-    /// The part of it that the buffers of clients' sockets may take.
+    /// The part of it that the buffers of sockets may take.
     pub(super) socket_buffers: u64,
 }
 
@@ -131,7 +131,7 @@ impl Gauge {
         // The kernel's objects include caches of file names, which it frees only when the cgroup is full. The objects of our
         // sockets take less than the count, so the count caps what those caches can add.
         let objects = kernel.objects.min(count.total);
-        // Clients may fill their sockets at any moment, and the kernel can't use the free memory that the allocator still holds.
+        // A socket may fill at any moment, and the kernel can't use the free memory that the allocator still holds.
         let sockets = kernel.sockets.max(count.socket_buffers);
         Ok(heap + objects + sockets)
     }

@@ -15,7 +15,7 @@ use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::pool::{Account, HYPER_BUFFER_BYTES, LARGE_BUFFER_BYTES, SEND_BUFFER_BYTES, SMALL_BUFFER_BYTES};
+use super::pool::{Account, HYPER_BUFFER_BYTES, LARGE_BUFFER_SIZE, SEND_BUFFER_SIZE, SMALL_BUFFER_SIZE};
 use crate::budget::{Budget, Stall};
 
 /// The largest packet. The kernel fills its last one even above `TCP_NOTSENT_LOWAT`.
@@ -42,7 +42,7 @@ pub(super) fn has_low_water(_: &TcpListener) -> bool {
 /// since the handshake has offered a window.
 pub(super) fn limit_new_sockets(listener: &TcpListener) {
     // The kernel doubles each size, for its own bookkeeping (socket(7)).
-    let _ = SockRef::from(listener).set_recv_buffer_size(SMALL_BUFFER_BYTES / 2);
+    let _ = SockRef::from(listener).set_recv_buffer_size(SMALL_BUFFER_SIZE / 2);
 }
 
 /// A socket that counts its memory in a budget.
@@ -114,12 +114,12 @@ impl MeteredStream {
     }
 
     fn resize_buffers(&self) {
-        let size = |small| if self.account.has_large_buffers() { LARGE_BUFFER_BYTES } else { small };
+        let size = |small| if self.account.has_large_buffers() { LARGE_BUFFER_SIZE } else { small };
         let socket = SockRef::from(&self.stream);
-        let _ = socket.set_recv_buffer_size(size(SMALL_BUFFER_BYTES) / 2);
+        let _ = socket.set_recv_buffer_size(size(SMALL_BUFFER_SIZE) / 2);
         // Under Linux, a small send buffer would make the connection a hundred times slower.
         if self.account.pool.fills_send_buffers {
-            let _ = socket.set_send_buffer_size(size(SEND_BUFFER_BYTES) / 2);
+            let _ = socket.set_send_buffer_size(size(SEND_BUFFER_SIZE) / 2);
         }
     }
 

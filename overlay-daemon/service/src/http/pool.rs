@@ -19,27 +19,27 @@ use crate::budget::{Budget, Priority};
 
 /// The receive buffer of a connection without large buffers. With less, Linux would not widen the window of one that gets
 /// those.
-pub(super) const SMALL_BUFFER_BYTES: usize = 10 << 10;
+pub(super) const SMALL_BUFFER_SIZE: usize = 10 << 10;
 /// What the kernel charges for that buffer once it is full, which is whole pages.
-pub const RECEIVE_BUFFER_BYTES: usize = SMALL_BUFFER_BYTES.next_multiple_of(4 << 10);
+pub const RECEIVE_BUFFER_BYTES: usize = SMALL_BUFFER_SIZE.next_multiple_of(4 << 10);
 /// The send buffer, where `TCP_NOTSENT_LOWAT` doesn't keep it empty.
-pub(super) const SEND_BUFFER_BYTES: usize = 16 << 10;
+pub(super) const SEND_BUFFER_SIZE: usize = 16 << 10;
 /// The size of a large buffer in the kernel. It is Linux's default for a new socket.
-pub(super) const LARGE_BUFFER_BYTES: usize = 128 << 10;
+pub(super) const LARGE_BUFFER_SIZE: usize = 128 << 10;
 /// The size with which hyper's buffers for reading and for writing begin.
 pub(super) const HYPER_BUFFER_BYTES: usize = 8 << 10;
 /// What a socket takes in the kernel without its buffers, and the task of an idle connection in the process.
 pub(super) const SOCKET_BYTES: usize = 6 << 10;
-/// What a connection takes once it has a request. If that has a body, it counts for the receive buffer.
-pub const SERVED_BYTES: usize = SOCKET_BYTES + SERVER_BYTES;
+/// What a connection takes once it has a request. A request with a body counts the receive buffer itself.
+pub const SERVED_BYTES: usize = SOCKET_BYTES + HYPER_BYTES;
 /// So many spares exist of each kind. Routes may let only some of them wait.
 pub const SPARES: usize = 40;
 
 /// The two buffers of hyper.
-const SERVER_BYTES: usize = 2 * HYPER_BUFFER_BYTES;
+const HYPER_BYTES: usize = 2 * HYPER_BUFFER_BYTES;
 const IDLE_BYTES: usize = SOCKET_BYTES + RECEIVE_BUFFER_BYTES;
 /// A large receive buffer, and twice hyper's read buffer at its largest: a part of it is still in the request's body.
-const LARGE_BYTES: usize = 2 * LARGE_BUFFER_BYTES;
+const LARGE_BYTES: usize = 2 * LARGE_BUFFER_SIZE;
 /// A connection keeps so much of an unfinished head without a loan.
 const SHORT_HEAD_BYTES: usize = 1 << 10;
 /// A head takes this multiple of its length: hyper's buffer doubles as it grows, and routes copy the URL.
@@ -81,12 +81,12 @@ impl Pool {
     /// With so many connections, idle ones leave a fifth of the budget for work.
     pub(super) fn max_connections(&self) -> usize {
         let bytes = self.budget.limit().and_then(|limit| usize::try_from(limit / 5 * 4).ok()).unwrap_or(usize::MAX);
-        bytes / (IDLE_BYTES + self.send_buffer_bytes(SEND_BUFFER_BYTES))
+        bytes / (IDLE_BYTES + self.send_buffer_bytes(SEND_BUFFER_SIZE))
     }
 
     /// Opens the account of a new connection, unless that has to wait.
     pub(super) fn open_account(self: &Arc<Self>) -> Option<Account> {
-        let fits = self.budget.fits(Priority::Brief, IDLE_BYTES + self.send_buffer_bytes(SEND_BUFFER_BYTES));
+        let fits = self.budget.fits(Priority::Brief, IDLE_BYTES + self.send_buffer_bytes(SEND_BUFFER_SIZE));
         let spare_socket = if fits { None } else { Some(Arc::clone(&self.spare_sockets).try_acquire_owned().ok()?) };
         self.sockets.fetch_add(1, Ordering::Relaxed);
         let mut account = Account {
@@ -111,7 +111,7 @@ impl Pool {
     }
 
     fn large_bytes(&self) -> usize {
-        LARGE_BYTES + self.send_buffer_bytes(LARGE_BUFFER_BYTES)
+        LARGE_BYTES + self.send_buffer_bytes(LARGE_BUFFER_SIZE)
     }
 
     fn share(&self) -> u64 {
@@ -146,7 +146,7 @@ pub(super) struct Account {
 impl Account {
     /// Waits until the connection may be served.
     pub(super) async fn borrow_buffers(&mut self) {
-        if !self.pool.budget.fits(Priority::Brief, SERVER_BYTES) {
+        if !self.pool.budget.fits(Priority::Brief, HYPER_BYTES) {
             self.spare_buffers = Arc::clone(&self.pool.spare_buffers).acquire_owned().await.ok();
         }
         self.is_served = true;
@@ -189,7 +189,7 @@ impl Account {
             self.count();
         }
         let free_bytes = match (self.is_served, self.has_large_buffers()) {
-            (true, true) => LARGE_BUFFER_BYTES,
+            (true, true) => LARGE_BUFFER_SIZE,
             (true, false) => HYPER_BUFFER_BYTES,
             (false, _) => SHORT_HEAD_BYTES,
         };
@@ -212,6 +212,8 @@ impl Account {
         self.has_request = true;
         self.unfinished_head.set(0);
         self.count();
+        // A request that fits the budget may wait for long, and must not keep a spare from others meanwhile.
+        self.return_spares();
     }
 
     pub(super) fn has_large_buffers(&self) -> bool {
@@ -246,11 +248,12 @@ impl Account {
 
     fn count(&mut self) {
         let inbound = if self.has_request { 0 } else { RECEIVE_BUFFER_BYTES };
-        let outbound = self.unsent.max(self.pool.send_buffer_bytes(SEND_BUFFER_BYTES));
+        let outbound = self.unsent.max(self.pool.send_buffer_bytes(SEND_BUFFER_SIZE));
         let own = if self.is_served { SERVED_BYTES } else { SOCKET_BYTES };
         let large = if self.has_large_buffers() { self.pool.large_bytes() } else { 0 };
         self.memory.set(own + inbound + outbound + self.head_bytes + large);
-        self.socket_buffers.set(inbound + outbound + large / 2);
+        let large_in_kernel = large.saturating_sub(LARGE_BUFFER_SIZE);
+        self.socket_buffers.set(inbound + outbound + large_in_kernel);
     }
 }
 
@@ -290,7 +293,7 @@ mod tests {
         };
         let _accounts: Vec<_> = iter::from_fn(borrow_all).take(10_000).collect();
         let beyond = pool.budget.counter().total() - Priority::Brief.threshold(LIMIT);
-        assert!(beyond <= (SPARES * (IDLE_BYTES + SERVER_BYTES)) as u64, "{beyond}");
+        assert!(beyond <= (SPARES * (IDLE_BYTES + HYPER_BYTES)) as u64, "{beyond}");
         assert!([&pool.unfinished_heads, &pool.large_buffers].iter().all(|lent| lent.total() <= LIMIT / 8));
     }
 
@@ -323,6 +326,17 @@ mod tests {
         drop(others);
         accounts[1].return_spares();
         assert_eq!(pool.spare_buffers.available_permits(), 1);
+    }
+
+    #[test]
+    fn a_request_that_fits_keeps_no_spare_while_it_waits() {
+        let pool = pool();
+        let mut account = pool.open_account().unwrap();
+        let others = pool.budget.count(2 * LIMIT as usize);
+        assert!(is_served_at_once(&mut account));
+        drop(others);
+        account.handle_request();
+        assert_eq!(pool.spare_buffers.available_permits(), SPARES);
     }
 
     #[test]

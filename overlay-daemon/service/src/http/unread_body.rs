@@ -20,7 +20,7 @@ use tokio::task::yield_now;
 use tokio::time::timeout;
 
 use super::metered::MeteredStream;
-use super::pool::LARGE_BUFFER_BYTES;
+use super::pool::LARGE_BUFFER_SIZE;
 
 /// A client that sends nothing for this long has sent everything.
 const SILENCE: Duration = Duration::from_secs(5);
@@ -54,7 +54,7 @@ pub(super) async fn linger(stream: &mut MeteredStream) {
 
 /// The buffer is on the stack, and so no part of the connection's task.
 fn poll_discard(stream: &mut MeteredStream, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-    let mut buffer = [MaybeUninit::uninit(); LARGE_BUFFER_BYTES / 2];
+    let mut buffer = [MaybeUninit::uninit(); LARGE_BUFFER_SIZE / 2];
     let mut discarded = ReadBuf::uninit(&mut buffer);
     Pin::new(stream).poll_read(cx, &mut discarded).map_ok(|()| discarded.filled().len())
 }

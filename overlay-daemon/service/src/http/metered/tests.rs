@@ -119,8 +119,8 @@ async fn the_kernel_holds_little_of_a_body_until_that_is_read() {
     assert!(rustix::io::ioctl_fionread(stream.get_ref()).unwrap() <= RECEIVE_BUFFER_BYTES as u64);
 
     stream.read_exact(&mut [0; LARGE_BODY_BYTES]).await.unwrap();
-    assert_eq!(SockRef::from(stream.get_ref()).recv_buffer_size().unwrap(), LARGE_BUFFER_BYTES);
-    assert!(used(&pool) > LARGE_BUFFER_BYTES);
+    assert_eq!(SockRef::from(stream.get_ref()).recv_buffer_size().unwrap(), LARGE_BUFFER_SIZE);
+    assert!(used(&pool) > LARGE_BUFFER_SIZE);
 }
 
 #[tokio::test]
@@ -128,6 +128,6 @@ async fn only_a_kernel_that_fills_send_buffers_gets_small_ones() {
     for fills_send_buffers in [false, true] {
         let (stream, _client) = connect(&Pool::new(Arc::clone(&limited().budget), fills_send_buffers)).await;
         let size = SockRef::from(stream.get_ref()).send_buffer_size().unwrap();
-        assert_eq!(size == SEND_BUFFER_BYTES, fills_send_buffers, "{size}");
+        assert_eq!(size == SEND_BUFFER_SIZE, fills_send_buffers, "{size}");
     }
 }

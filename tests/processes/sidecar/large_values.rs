@@ -186,7 +186,7 @@ fn the_content_of_a_deleted_value_counts_as_spare() -> Result<()> {
 #[test]
 fn a_refused_version_is_told_that_both_must_fit() -> Result<()> {
     let mesh = Mesh::start(&one_mesh("mesh", profile::primary(), "replicas: 3, cache: {memory: 1Mi}"))?;
-    let daemons = mesh.ready()?;
+    let daemons = mesh.whole()?;
     let file = mesh.folder().join("model");
     let set = |daemon: &Daemon| {
         objects::output(objects::command(&daemon.socket, &["value", "set", "prod"])?.arg("--file").arg(&file))

@@ -9,6 +9,7 @@
 //! | The sum is above 3/4 of the limit. | Buffers that only make it faster stop growing: see [`Budget::buffer_allowance`] and [`Budget::is_congested`]. |
 //! | The sum is near the limit. | New work is refused, in the order of its [`Priority`]. Some work first evicts caches, if that makes it fit. |
 //! | The count has an [excess](Budget::excess). | Admitted work has grown, or the limit was lowered. Caches are evicted, and connections whose clients don't read are closed. |
+//! | The sum has used up the margin. | The kernel is about to kill the process. Those connections are closed, whatever the count says. |
 
 mod cgroup;
 mod gauge;
@@ -299,6 +300,14 @@ impl Budget {
         self.counted().saturating_sub(limit + free_margin)
     }
 
+    /// By how many bytes the sum exceeds the limit and the room for a step. Admitted work has then grown beside memory that
+    /// the allocator has not returned yet.
+    fn measured_excess(&self) -> u64 {
+        let Some(limit) = self.limit() else { return 0 };
+        let margin = (limit / 32).max(STEP_BYTES as u64);
+        self.counter.total().saturating_sub(limit + margin)
+    }
+
     /// By how many bytes the buffers that only make the process faster may grow. If it is negative, they should shrink.
     #[must_use]
     pub fn buffer_allowance(&self) -> isize {
@@ -324,14 +333,15 @@ impl Budget {
         if self.stalls.len() > 0 {
             self.refresh();
         }
-        if self.excess() == 0 {
-            return;
+        if self.excess() > 0 {
+            self.caches.evict_expendable();
         }
-        self.caches.evict_expendable();
         if let excess @ 1.. = self.excess() {
             self.caches.evict(excess);
         }
-        self.count_disconnects(self.stalls.evict(self.excess().div_ceil(STALL_BYTES)));
+        if let excess @ 1.. = self.excess().max(self.measured_excess()) {
+            self.count_disconnects(self.stalls.evict(excess.div_ceil(STALL_BYTES)));
+        }
     }
 
     /// Gets back within the limit before admitted work grows by another step, as far as evictions can do that.

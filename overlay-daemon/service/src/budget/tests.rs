@@ -85,11 +85,14 @@ fn only_an_excess_closes_connections_and_the_longest_stalled_go_first() {
 }
 
 #[test]
-fn what_only_the_measurement_has_found_keeps_new_work_out_and_closes_nothing() {
-    let budget = budget();
-    let _stall = budget.begin_stall();
-    let _uncounted = budget.count(40 * MIB);
-    budget.uncounted.store(40 << 20, Ordering::Relaxed);
-    budget.evict_excess();
-    assert_eq!((budget.fits(Priority::Brief, 0), budget.disconnects()), (false, 0));
+fn what_only_the_measurement_has_found_keeps_new_work_out_and_closes_a_connection_only_beyond_the_margin() {
+    let limit = usize::try_from(budget().limit().unwrap()).unwrap();
+    for (uncounted, disconnects) in [(limit + STEP_BYTES, 0), (limit + STEP_BYTES + 1, 1)] {
+        let budget = budget();
+        let _stall = budget.begin_stall();
+        let _uncounted = budget.count(uncounted);
+        budget.uncounted.store(uncounted as u64, Ordering::Relaxed);
+        budget.evict_excess();
+        assert_eq!((budget.fits(Priority::Brief, 0), budget.disconnects()), (false, disconnects));
+    }
 }

@@ -86,6 +86,11 @@ def test_a_signal_handler_may_interrupt_an_invalidation(world, sidecar, relay, n
     until(lambda: witness.invalidated() == keys)
 
 
+@pytest.mark.parametrize("case", ["loses_no_later_key_to_a_handler", "is_interrupted_while_its_thread_starts"])
+def test_invalidate_works_after_a_call_was_interrupted_anywhere(world, sidecar, name, case):
+    run(world, sidecar, "process.py", case, name)
+
+
 def test_a_child_of_multiprocessing_sends_its_keys_when_it_ends(world, relay, name):
     relay.faults.append(BUSY)
     run(world, relay, "process.py", "fails_to_invalidate_in_a_child", name)

@@ -3,6 +3,7 @@
 import asyncio
 import atexit
 import contextlib
+import itertools
 import logging
 import math
 import multiprocessing
@@ -11,8 +12,10 @@ import signal
 import socket
 import sys
 import threading
+import time
 import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 from rustyonions_overlay import AsyncClient, Client, OverlayError
 
@@ -101,11 +104,13 @@ def is_interrupted_by_a_handler_that_raises(name):
         raise LookupError
 
     signal.signal(signal.SIGUSR1, give_up)
-    try:
-        Client().cache(name, str).invalidate("a", timeout=math.inf)
-    except LookupError:
-        return
-    sys.exit("the handler's exception is lost")
+    cache = Client().cache(name, str)
+    with contextlib.suppress(LookupError):
+        cache.invalidate("a", timeout=math.inf)
+        sys.exit("the handler's exception is lost")
+    # The key must not wait for the end of the program.
+    while cache.stats.unsent_keys:
+        time.sleep(0.01)
 
 
 def is_interrupted_by_a_handler_that_invalidates(name):
@@ -126,6 +131,51 @@ def is_interrupted_by_a_handler_that_closes(name):
     client = Client()
     signal.signal(signal.SIGUSR1, end)
     client.cache(name, str).invalidate("a", timeout=math.inf)
+
+
+def invalidate_with_handler(cache, step, handler):
+    """Runs the handler at one of the outbox's calls, where Python checks for signals. Returns false after the last."""
+    steps = itertools.count()
+
+    def profile(frame, event, _):
+        if event in ("call", "c_return") and frame.f_code.co_filename.endswith("_outbox.py") and next(steps) == step:
+            handler()
+
+    with contextlib.suppress(KeyboardInterrupt):
+        sys.setprofile(profile)
+        cache.invalidate("a")
+    sys.setprofile(None)
+    return next(steps) > step
+
+
+def loses_no_later_key_to_a_handler(name):
+    def give_up():
+        raise KeyboardInterrupt
+
+    def invalidate():
+        # The interrupted call may hold the outbox's lock, and then no other thread can send.
+        with contextlib.suppress(OverlayError):
+            cache.invalidate("b", timeout=0.05)
+
+    for handler in [give_up, invalidate]:
+        for step in itertools.count():
+            with Client.in_memory() as client:
+                cache = client.cache(name, str)
+                if not invalidate_with_handler(cache, step, handler):
+                    break
+                cache.invalidate()
+                with client.subscribe(name) as subscription:
+                    cache.invalidate("a")
+                    client.publish(name, "last")
+                    assert next(iter(subscription)).data == ["a"], (handler, step)
+        assert step > 20
+
+
+def is_interrupted_while_its_thread_starts(name):
+    cache = Client().cache(name, str)
+    with mock.patch("threading.Thread.start", side_effect=KeyboardInterrupt), contextlib.suppress(KeyboardInterrupt):
+        cache.invalidate("a", timeout=0)
+    cache.invalidate("b")
 
 
 def fails_to_invalidate_in_a_child(name):

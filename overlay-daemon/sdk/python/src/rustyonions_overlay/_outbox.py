@@ -163,9 +163,11 @@ class Outbox:
             self._message_for(b"").calls.add(call)
         for key in keys:
             message = self._queued_keys.get(key)
-            if message is None:
-                message = self._queued_keys[key] = self._message_for(key)
+            # At any call, a signal handler may raise, or send the message. So a listed message may have left the queue.
+            while message is None or message not in self._queue:
+                message = self._message_for(key)
                 message.add(key)
+                self._queued_keys[key] = message
             message.calls.add(call)
             if len(self._queued_keys) > _MAX_KEYS:
                 break
@@ -175,9 +177,11 @@ class Outbox:
             self._replace_queue()
 
     def _message_for(self, key: bytes) -> _Message:
-        if not self._queue or (self._queue[-1].keys and self._queue[-1].size + len(key) + 1 > _MESSAGE_BYTES):
-            self._queue.append(_Message())
-        return self._queue[-1]
+        last = self._queue[-1] if self._queue else None
+        if last is None or (last.keys and last.size + len(key) + 1 > _MESSAGE_BYTES):
+            last = _Message()
+            self._queue.append(last)
+        return last
 
     def _replace_queue(self) -> _Message:
         """Returns the message that empties the other caches, which is then the only one in the queue."""
@@ -209,9 +213,13 @@ class Outbox:
                 self._set_sender(None)
                 return True
             self._set_sender(_WORKER)
-            has_thread = self._worker.submit(lambda: self._run(_WORKER, math.inf))
-            if not has_thread:
-                self._set_sender(None)
+            has_thread = False
+            try:
+                has_thread = self._worker.submit(lambda: self._run(_WORKER, math.inf))
+            finally:
+                # Starting a thread blocks, so a signal handler or a greenlet's timeout may raise there.
+                if not has_thread:
+                    self._set_sender(None)
             return has_thread
 
     def _run(self, sender: int, deadline: float) -> None:
@@ -233,11 +241,13 @@ class Outbox:
             if not self._may_send(sender):
                 return None
             if not self._in_flight and self._queue:
-                self._in_flight = self._queue.popleft()
-                for key in self._in_flight.keys:
+                # After a call of `popleft`, a signal handler could raise while the message is in neither place.
+                message = self._in_flight = self._queue[0]
+                del self._queue[0]
+                for key in message.keys:
                     # The halves of a message are not listed, and their keys may be queued again.
-                    if self._queued_keys.get(key) is self._in_flight:
-                        del self._queued_keys[key]
+                    if self._queued_keys.get(key) is message:
+                        self._queued_keys.pop(key, None)
             goes_on = bool(self._in_flight) and time.monotonic() < deadline and not self._sidecar.is_closed
             self._set_sender(sender if goes_on else None)
             return self._in_flight if goes_on else None
@@ -254,7 +264,8 @@ class Outbox:
             raise
         except OverlayError as error:
             self._handle_failure(message, error)
-        except ValueError as error:
+        except (ValueError, AttributeError) as error:
+            # The body is no JSON object. Other exceptions may be a signal handler's, and belong to the caller.
             self._handle_failure(message, _foreign_answer(error))
         else:
             self._handle_accepted(message)

@@ -53,6 +53,13 @@ def test_a_broken_answer_is_no_value(app, server, answer):
     assert "no answer from the sidecar" in app.failure("get", key="a", timeout=1).detail
 
 
+def test_a_timeout_does_not_complete_an_answer_without_a_length(app, server):
+    # The connection stays open, since the server waits for a second request.
+    port, _ = server(f"HTTP/1.0 200 OK\r\n{HEADERS}\r\nte", "")
+    app.call("connect", url=f"http://127.0.0.1:{port}")
+    app.failure("get", key="a", timeout=1)
+
+
 def test_a_url_may_have_a_name_and_a_path(app, server):
     port, requests = server(WITH_LENGTH)
     app.call("connect", url=f"http://localhost:{port}/our mesh/")

@@ -157,7 +157,11 @@ export class Sidecar extends Transport {
       headers,
       agent: this.#agent,
     });
-    const abort = () => outgoing.destroy(new Error("timed out"));
+    let cut: Error | undefined;
+    const abort = () => {
+      cut = new Error("timed out");
+      outgoing.destroy(cut);
+    };
     // These requests may have no deadline, and must not hang on one connection for ever.
     const longest = request.isStream || request.isBackground ? TIMEOUT : MAX_TIMER;
     const timer = setTimeout(abort, Math.max(Math.min(attempt.deadline - sentAt, longest), 1));
@@ -174,7 +178,10 @@ export class Sidecar extends Transport {
       const head = await new Promise<http.IncomingMessage>((resolve, reject) => {
         outgoing.on("response", resolve).on("error", reject).end(request.content?.bytes);
       });
-      return { head, body: request.isStream && isAnswer(head) ? Buffer.alloc(0) : await readBody(head), sentAt };
+      const body = request.isStream && isAnswer(head) ? Buffer.alloc(0) : await readBody(head);
+      // After `destroy`, Node.js may discard the rest of a body, and yet end it without an error.
+      if (cut) throw cut;
+      return { head, body, sentAt };
     } finally {
       clearTimeout(timer);
       request.signal?.removeEventListener("abort", abort);

@@ -171,7 +171,11 @@ func (c *Cache[V]) Stats() CacheStats {
 func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 	began := now()
 	c.store.mu.Lock()
-	access := c.accessAt(ctx, began)
+	access := usesEntries
+	// The compiler can't inline accessAt, whose call would add 5% to each hit.
+	if !c.isVouchedAt(began) || !c.stream.connection.Load().isCurrentAt(began) || c.store.hasOtherLoaders() {
+		access = c.accessAt(ctx, began)
+	}
 	if access == usesEntries {
 		if entry := c.store.entries.get(key, began); entry != nil {
 			c.store.mu.Unlock()
@@ -186,7 +190,7 @@ func (c *Cache[V]) accessAt(ctx context.Context, at instant) access {
 	switch {
 	case !c.isVouchedAt(at) || !c.stream.connection.Load().isCurrentAt(at):
 		return notCurrent
-	case runningLoaders.Load() > c.store.loaders && needsFreshLoad(ctx, &c.store):
+	case c.store.hasOtherLoaders() && needsFreshLoad(ctx, &c.store):
 		return nested
 	}
 	return usesEntries

@@ -17,6 +17,9 @@ type store[V any] struct {
 	stats CacheStats
 }
 
+// hasOtherLoaders reports whether a loader of another cache runs. It is called under the lock.
+func (s *store[V]) hasOtherLoaders() bool { return runningLoaders.Load() > s.loaders }
+
 // An access says whether a read may use the entries, or why not.
 type access int
 

@@ -218,7 +218,7 @@ export class Cache<V> {
     const store = this.#store;
     if (!this.#isCurrentAt(now) || needsFreshLoad(store)) return undefined;
     const cached = store.entries.get(key, now);
-    if (cached) store.counts.hits++;
+    if (cached !== undefined) store.counts.hits++;
     return cached;
   }
 

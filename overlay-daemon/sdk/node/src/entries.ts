@@ -31,7 +31,7 @@ export class Entries<V> {
 
   get(key: string, now: number): V | undefined {
     const entry = this.#entries.get(key);
-    if (!entry) return undefined;
+    if (entry === undefined) return undefined;
     if (now >= entry.expires) {
       this.delete(key);
       return undefined;

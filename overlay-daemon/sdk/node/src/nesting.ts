@@ -35,7 +35,12 @@ function runningLoaders(): Loader[] {
  * get their invalidations in any order.
  */
 export function needsFreshLoad(store: object): boolean {
-  return running.size > 0 && runningLoaders().some((loader) => loader.store !== store);
+  return running.size > 0 && isWithinOtherThan(store);
+}
+
+/** A function with a closure allocates at each call, so this is apart from the code of a hit. */
+function isWithinOtherThan(store: object): boolean {
+  return runningLoaders().some((loader) => loader.store !== store);
 }
 
 /** Calls a loader of this store. */

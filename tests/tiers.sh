@@ -209,19 +209,18 @@ tier_openapi() {
 # libraries COMMAND...: runs tests/libraries/run, on the programs that cargo has built.
 libraries() { OVERLAY_PROGRAMS=$builds/debug tests/libraries/run "$@"; }
 
-tier sdk ci,release "the libraries for Python, Node.js and Go: linters, packages, seeded caches, programs for released versions"
+tier sdk ci,release "the libraries for Python, Node.js and Go: linters, packages, most of their suite, programs for released versions"
 tier_sdk() {
     need_languages || return
     check "linters and types" libraries lint
     check "the package for Node.js" libraries tarball
-    check "seeded caches" libraries suite seeded
-    need_programs || return
-    check "first examples" libraries suite -k the_built_package_runs_the_first_example
-    check "the README's cache" libraries suite -k "survives_the_reconnect and threads"
+    need openssl && need_programs || return
+    # The cases mostly wait.
+    check "the suite without its slow cases" libraries suite --numprocesses 6 -m "not slow"
     check "programs for released versions" libraries released
 }
 
-tier sdk-suite on-demand,release "one suite judges those libraries while sidecars, tokens and the mesh fail"
+tier sdk-suite on-demand,release "the whole suite, which judges those libraries while sidecars, tokens and the mesh fail"
 tier_sdk_suite() {
     need_languages && need git python3-httptools && need_programs || return
     # The cases mostly wait.

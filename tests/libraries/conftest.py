@@ -44,6 +44,10 @@ def applies_to_rust(item):
     return item.path.name in FILES_FOR_RUST or item.originalname in OTHER_TESTS_FOR_RUST
 
 
+def pytest_configure(config):
+    config.addinivalue_line("markers", "slow: the tier sdk leaves it out, and has a quicker test of its kind of fault")
+
+
 def pytest_collection_modifyitems(items):
     def is_in_rust(item):
         return hasattr(item, "callspec") and item.callspec.params.get("language") == "rust"

@@ -93,6 +93,7 @@ def test_entries_end_with_their_lifetime(app, name):
 
 
 @pytest.mark.parametrize("language", ["python", "node", "go"])
+@pytest.mark.slow
 def test_entries_end_after_an_hour_unless_they_are_to_have_no_end(world, sidecar, language):
     commands = {
         "python": [PYTHON, HERE / "lifetime/hour.py"],

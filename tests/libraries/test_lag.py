@@ -69,6 +69,7 @@ def test_a_watch_is_not_current_after_slow_first_callbacks(app, sidecar, bystand
     ("backlog", "scheme"),
     [("small messages", "http"), ("large messages", "http"), ("large messages", "https"), ("one pack", "http")],
 )
+@pytest.mark.slow
 def test_a_subscriber_with_a_backlog_is_not_current(relayed, relay, sidecar, name, backlog):
     clock = sidecar.witness(f"{name}.quiet")
     relayed.call("subscribe", topics=[name])
@@ -96,6 +97,7 @@ def test_a_subscriber_with_a_backlog_is_not_current(relayed, relay, sidecar, nam
     assert len(relay.requests("GET")) <= 4
 
 
+@pytest.mark.slow
 def test_a_subscriber_that_falls_behind_slowly_stops_being_current(relayed, relay, sidecar, name):
     clock = sidecar.witness(f"{name}.quiet")
     relayed.call("subscribe", topics=[name])
@@ -132,6 +134,7 @@ def until_steadily_true(clock, is_current):
 
 
 @pytest.mark.parametrize(("unread", "scheme"), [(0, "http"), (3, "http"), (3, "https")])
+@pytest.mark.slow
 def test_a_subscriber_that_keeps_up_with_a_busy_topic_stays_current(relayed, relay, sidecar, name, unread):
     """A busy topic has no heartbeats. With unread messages, the reader never has to wait for one either."""
     clock = sidecar.witness(f"{name}.quiet")
@@ -149,6 +152,7 @@ def test_a_subscriber_that_keeps_up_with_a_busy_topic_stays_current(relayed, rel
 
 # Go reads its sockets whatever the other goroutines do.
 @pytest.mark.parametrize("language", ["threads", "asyncio", "node"])
+@pytest.mark.slow
 def test_a_busy_program_that_keeps_up_with_large_messages_stays_current(app, sidecar, name):
     """Each time that the library gets to read its socket, much has arrived."""
     clock = sidecar.witness(f"{name}.quiet")
@@ -171,6 +175,7 @@ def test_a_busy_program_that_keeps_up_with_large_messages_stays_current(app, sid
         publisher.result()
 
 
+@pytest.mark.slow
 def test_a_watch_that_keeps_up_with_a_busy_key_stays_current(relayed, relay, sidecar, name):
     clock = sidecar.witness(name)
     relayed.call("open_watch", keys=[name])

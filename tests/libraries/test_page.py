@@ -182,6 +182,7 @@ PROJECTS = {
 
 
 @pytest.mark.parametrize("language", FILES)
+@pytest.mark.slow
 def test_a_project_builds_elsewhere_without_the_clone(tmp_path, clone, language):
     """As a Docker build does, it copies only `third_party` and the lists of dependencies, and has no cache of npm."""
     begin, manifests, install = PROJECTS[language]
@@ -199,12 +200,14 @@ def test_a_project_builds_elsewhere_without_the_clone(tmp_path, clone, language)
     assert run_example(image, language, program(language, "Cache"), "venv/bin/python") == "3 4\n"
 
 
+@pytest.mark.slow
 def test_pip_installs_from_git(tmp_path, clone):
     shell(tmp_path, f'{VENV} && pip install "git+file://{clone}#subdirectory=overlay-daemon/sdk/python"')
     shutil.rmtree(clone)
     assert run_example(tmp_path, "python", program("python", "Cache"), "venv/bin/python") == "3 4\n"
 
 
+@pytest.mark.slow
 def test_the_package_for_node_has_complete_types(tmp_path, clone):
     project = tmp_path / "project"
     project.mkdir()

@@ -3,6 +3,7 @@
 import itertools
 import json
 
+import pytest
 from app import COMMANDS, Failure
 from mesh import DEADLINE, until
 from relay import BUSY_KEEPING_ALIVE, REFUSED
@@ -87,6 +88,7 @@ def test_a_retry_at_a_new_sidecar_is_delivered_once(world, language, relayed, re
     assert reader.data(3) == [1, 2, 3]
 
 
+@pytest.mark.slow
 def test_a_burst_beyond_the_rate_limit_follows_retry_after(world, language, name):
     mesh = world.mesh(limits={"requestsPerSecond": 4, "perPeerRequestsPerSecond": 4})
     sidecar = world.sidecar(mesh)

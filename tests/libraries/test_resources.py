@@ -34,6 +34,7 @@ def test_a_watch_outlasts_whatever_its_callback_throws(app, name):
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])
+@pytest.mark.slow
 def test_a_cache_gives_up_a_connection_that_is_never_answered(app, name, scheme):
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(DEADLINE)

@@ -104,6 +104,7 @@ def test_it_is_current_while_it_is_quiet_but_not_while_its_sidecar_is_frozen(app
     assert reading.result(DEADLINE)[0]["data"] == "missed"
 
 
+@pytest.mark.slow
 def test_it_says_why_it_is_not_current(world, language, name):
     mesh = world.mesh(replicas=4, readiness={"minPeers": 1})
     sidecar = world.sidecar(mesh)
@@ -131,6 +132,7 @@ def test_it_says_why_it_is_not_current(world, language, name):
     assert app.call("reason") == "disconnected"
 
 
+@pytest.mark.slow
 def test_old_heartbeats_do_not_make_a_stalled_reader_current(relayed, relay, sidecar, bystander, name):
     witness = sidecar.witness(name)
     relayed.call("subscribe", topics=[name])
@@ -149,6 +151,7 @@ def test_old_heartbeats_do_not_make_a_stalled_reader_current(relayed, relay, sid
     relayed.until_current("subscription")
 
 
+@pytest.mark.slow
 def test_a_restart_of_the_mesh_is_a_gap_that_even_a_slow_reader_gets_past(world, language, name):
     mesh = world.mesh(replicas=3, readiness={"minPeers": 1})
     sidecar = world.sidecar(mesh)
@@ -168,6 +171,7 @@ def test_a_restart_of_the_mesh_is_a_gap_that_even_a_slow_reader_gets_past(world,
     assert app.data(1) == ["after"]
 
 
+@pytest.mark.slow
 def test_it_ends_with_an_error_if_it_may_not_resume(world, mesh, app, name):
     token = mesh.token("--subscribe", name, "--ttl", "25s")
     world.tokens.add(token)

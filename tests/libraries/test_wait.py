@@ -31,6 +31,7 @@ def test_a_wait_outlasts_an_outage_and_one_that_does_not_says_why(app, sidecar, 
     assert app.call("is_current", what=what)
 
 
+@pytest.mark.slow
 def test_a_wait_names_the_reason_that_the_sidecar_gives(world, language, what, name):
     mesh = world.mesh()
     app = world.app(language, world.sidecar(mesh))

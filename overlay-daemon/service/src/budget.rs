@@ -9,7 +9,7 @@
 //! | The sum is above 3/4 of the limit. | Buffers that only make it faster stop growing: see [`Budget::buffer_allowance`] and [`Budget::is_congested`]. |
 //! | The sum is near the limit. | New work is refused, in the order of its [`Priority`]. Some work first evicts caches, if that makes it fit. |
 //! | The count has an [excess](Budget::excess). | Admitted work has grown, or the limit was lowered. Caches are evicted, and connections whose clients don't read are closed. |
-//! | The sum has used up the margin. | The kernel is about to kill the process. Those connections are closed, whatever the count says. |
+//! | The sum has used up the margin. | The kernel is about to kill the process. Those connections are closed, whatever the count says, and [large steps wait](Budget::await_allocator). |
 
 mod cgroup;
 mod gauge;
@@ -37,6 +37,9 @@ const FEW_STALLS: usize = 16;
 const STALL_BYTES: u64 = 64 << 10;
 /// An evicted connection closes as soon as its task runs.
 const CLOSE_TIME: Duration = Duration::from_millis(1);
+/// The allocator returns free memory within this time, a little after each interval.
+const RETURN_TIME: Duration = Duration::from_secs(5);
+const RETURN_INTERVAL: Duration = Duration::from_millis(25);
 /// Stands for no limit in an atomic.
 const NO_LIMIT: u64 = u64::MAX;
 
@@ -300,12 +303,12 @@ impl Budget {
         self.counted().saturating_sub(limit + free_margin)
     }
 
-    /// By how many bytes the sum exceeds the limit and the room for a step. Admitted work has then grown beside memory that
-    /// the allocator has not returned yet.
+    /// How many uncounted bytes are beyond the limit and the room for a step. Admitted work has then grown beside memory
+    /// that the allocator has not returned yet.
     fn measured_excess(&self) -> u64 {
         let Some(limit) = self.limit() else { return 0 };
         let margin = (limit / 32).max(STEP_BYTES as u64);
-        self.counter.total().saturating_sub(limit + margin)
+        self.counter.total().saturating_sub(limit + margin).min(self.uncounted())
     }
 
     /// By how many bytes the buffers that only make the process faster may grow. If it is negative, they should shrink.
@@ -350,6 +353,17 @@ impl Budget {
         while self.stalls.is_closing() {
             sleep(CLOSE_TIME).await;
             self.evict_excess();
+        }
+    }
+
+    /// Waits until the process has room for a large step. Many such steps in a row leave free memory in pieces that the
+    /// next one can't use, and the kernel counts those until the allocator returns them.
+    pub async fn await_allocator(&self) {
+        let deadline = Instant::now() + RETURN_TIME;
+        self.refresh();
+        while self.measured_excess() > 0 && Instant::now() < deadline {
+            sleep(RETURN_INTERVAL).await;
+            self.refresh();
         }
     }
 

@@ -96,3 +96,22 @@ fn what_only_the_measurement_has_found_keeps_new_work_out_and_closes_a_connectio
         assert_eq!((budget.fits(Priority::Brief, 0), budget.disconnects()), (false, disconnects));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_large_step_waits_until_the_allocator_has_returned_memory_but_not_for_ever() {
+    let budget = budget();
+    let mut freed = budget.count(40 * MIB);
+    budget.uncounted.store(40 << 20, Ordering::Relaxed);
+    let began = Instant::now();
+    budget.await_allocator().await;
+    assert_eq!(began.elapsed(), RETURN_TIME);
+
+    let returning = async {
+        sleep(RETURN_TIME / 2).await;
+        freed.set(0);
+        budget.uncounted.store(0, Ordering::Relaxed);
+    };
+    let began = Instant::now();
+    tokio::join!(budget.await_allocator(), returning);
+    assert!((RETURN_TIME / 2..RETURN_TIME).contains(&began.elapsed()));
+}

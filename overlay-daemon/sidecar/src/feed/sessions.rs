@@ -131,7 +131,9 @@ impl Sessions {
     /// feed keeps the permit until it has made room for the line.
     pub(super) async fn wait_for_large_step(&self) -> Option<SemaphorePermit<'_>> {
         self.budget.limit()?;
-        self.large_step.acquire().await.ok()
+        let permit = self.large_step.acquire().await.ok();
+        self.budget.await_allocator().await;
+        permit
     }
 
     /// Whether a replay must give up its session: another one waits for it, or its stalled readers hold scarce memory.

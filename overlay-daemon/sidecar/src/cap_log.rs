@@ -16,7 +16,7 @@ const MAX_GAP: Duration = Duration::from_secs(5);
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 /// A daemon has fewer caps. Any further reasons are not logged.
 const MAX_REASONS: usize = 16;
-/// In a daemon's reason, this comes before the setting. A 429 without it is not about a cap.
+/// In a daemon's reason, this comes before the setting. A rejection without it is not about a cap.
 const ADVICE: &str = ": raise ";
 
 /// Logs each cap once, with the daemon's words, which name the setting.

@@ -62,6 +62,20 @@ fn the_log_names_the_cap_that_slows_a_loop_of_writes_once() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn the_log_names_the_history_that_slows_a_loop_of_large_messages() -> Result<()> {
+    let daemon = Daemon::start(profile::primary(), |config| config.gossip.store_bytes = 1 << 20)?;
+    let token = format!("Bearer {}", str::from_utf8(&daemon.local_token()?)?);
+    let sidecar = Sidecar::at(&daemon.socket(), &daemon.folder().join("sidecar"))?;
+    let message = "x".repeat(600_000);
+    wait::until_true("a warning", || {
+        let response = sidecar.send("POST", "/topics/news", &message, &[("authorization", &token)])?;
+        ensure!(response.status() == 200, "{response:?}");
+        let is_warning = |line: &str| line.contains("holds requests back") && line.contains("gossip.store_bytes");
+        Ok(sidecar.process.log().lines().any(is_warning))
+    })
+}
+
 /// The mesh is away, and other requests have all the room for messages.
 #[test]
 fn a_repeated_request_needs_no_room() -> Result<()> {

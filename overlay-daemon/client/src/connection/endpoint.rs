@@ -11,7 +11,6 @@ use futures::{FutureExt, StreamExt};
 use overlay_protocol::compress::MAX_RATIO;
 use overlay_protocol::config::Tls;
 use overlay_protocol::identity::{Incarnation, SpiffeId};
-use overlay_protocol::status::Status;
 use overlay_transport::clock::Clock;
 use overlay_transport::credentials::{ClientKeyReader, ClientKeys, KmsError};
 use overlay_transport::{
@@ -222,11 +221,9 @@ impl Connector {
         self.throttling.subscribe()
     }
 
-    /// Tells [`Self::throttling`] of a 429 after which a request waits. That only serves the sidecar's log.
+    /// Tells [`Self::throttling`] of a rejection after which a request waits. That only serves the sidecar's log.
     pub(crate) fn report_throttling(&self, rejection: &Rejection) {
-        if rejection.code == Status::QuotaExhausted.code() {
-            self.throttling.send_replace(Some(rejection.clone()));
-        }
+        self.throttling.send_replace(Some(rejection.clone()));
     }
 
     /// Establishes a session with the daemon, or with one of the mesh.

@@ -53,7 +53,7 @@ fn records_that_nobody_counts_lead_to_503() -> Result<()> {
             crowd.extend(request_records(address, 100)?);
         }
         ensure_admitted("requests with an uncounted record", &crowd, 150)?;
-        ensure!(server.log().contains("is used up, so new work is refused"), "{}", server.log());
+        ensure!(server.log().contains("has no room, so new work is refused"), "{}", server.log());
         pace::prompt_round(&mut crowd)?;
         ensure!(!crowd.iter().any(|it| it.is_admitted() && it.has_ended()), "the server has ended an open response");
 

@@ -370,7 +370,7 @@ impl Budget {
     /// Counts new work that was refused for lack of memory.
     pub fn count_refusal(&self) {
         if let Some(total) = self.refusals.add(1, Instant::now()) {
-            self.warn("is used up, so new work is refused", total);
+            self.warn("has no room, so new work is refused", total);
         }
     }
 

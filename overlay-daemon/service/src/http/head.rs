@@ -50,6 +50,9 @@ impl<'a> Socket<'a> {
         if self.requests > 0 && self.stream.account.has_spare_buffers() {
             return Poll::Pending;
         }
+        if self.head_bytes > 0 {
+            self.stream.account.handle_partial_head();
+        }
         let room = into.remaining();
         ready!(self.stream.poll_read_head(cx, into))?;
         self.head_bytes += room - into.remaining();
@@ -130,5 +133,37 @@ impl AsyncWrite for Socket<'_> {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.poll_flush(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use overlay_sync::ByteCounter;
+    use tokio::io::AsyncReadExt;
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+    use crate::budget::Budget;
+    use crate::http::pool::{HYPER_BUFFER_BYTES, Pool};
+
+    #[tokio::test]
+    async fn a_head_in_parts_counts_the_doubled_buffer() {
+        let pool = Pool::new(Arc::new(Budget::fixed(ByteCounter::default(), 4 << 20, ())), false);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        let mut stream = MeteredStream::new(stream, pool.open_account().unwrap(), true);
+        stream.account.borrow_buffers().await;
+        let before = pool.budget.counter().total();
+
+        let progress = Progress::default();
+        let mut socket = Socket::new(&mut stream, Bytes::new(), &progress);
+        for growth in [0, HYPER_BUFFER_BYTES as u64] {
+            client.write_all(b"G").await.unwrap();
+            socket.read_u8().await.unwrap();
+            assert_eq!(pool.budget.counter().total(), before + growth);
+        }
     }
 }

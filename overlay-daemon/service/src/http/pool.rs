@@ -207,6 +207,12 @@ impl Account {
         true
     }
 
+    /// Notes that hyper reads again for the same head. It has doubled its buffer for that, however short the head is.
+    pub(super) fn handle_partial_head(&mut self) {
+        self.head_bytes = self.head_bytes.max(HYPER_BUFFER_BYTES);
+        self.count();
+    }
+
     /// Notes that a head is complete. hyper keeps its buffer.
     pub(super) fn handle_request(&mut self) {
         self.has_request = true;

@@ -186,7 +186,7 @@ fn command_lines_succeed() -> Result<()> {
 }
 
 fn outputs_have_all_members(mesh: &Mesh, socket: &Path) -> Result<()> {
-    let daemon = || Ok::<_, anyhow::Error>(programs::daemon()?);
+    let daemon = programs::daemon;
     run(daemon()?.args(["pub", "outputs", "hello", "--socket"]).arg(socket))?;
     let subscribe = ["sub", "outputs", "--since", "10m", "--count", "1", "--output", "json", "--socket"];
     let received = run(daemon()?.args(subscribe).arg(socket).current_dir(mesh.folder()))?;

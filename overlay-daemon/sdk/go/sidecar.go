@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"net"
 	"net/http"
@@ -206,11 +207,18 @@ func (s *sidecar) attempt(ctx context.Context, r request, token string, mode bod
 		return answer, nil
 	}
 	defer incoming.Body.Close()
-	size := min(max(incoming.ContentLength, 0), maxPreallocation)
-	body := bytes.NewBuffer(make([]byte, 0, size+bytes.MinRead))
-	_, err = body.ReadFrom(incoming.Body)
-	answer.content = body.Bytes()
+	answer.content, err = readBody(incoming)
 	return answer, err
+}
+
+func readBody(incoming *http.Response) ([]byte, error) {
+	// For a long list, a buffer that doubles would allocate four times its size.
+	if incoming.ContentLength < 0 {
+		return io.ReadAll(incoming.Body)
+	}
+	body := bytes.NewBuffer(make([]byte, 0, min(incoming.ContentLength, maxPreallocation)+bytes.MinRead))
+	_, err := body.ReadFrom(incoming.Body)
+	return body.Bytes(), err
 }
 
 func (e *Error) handleProblem(answer httpResponse, isWrite bool) {

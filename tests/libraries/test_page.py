@@ -131,6 +131,8 @@ def test_the_examples_for_rust_work(tmp_path):
     assert printed == "None, current: true\n3 4\n"
 
 
+# The manual copies from a commit, and the copy that .ci/run tests has none. So only the whole suite runs this.
+@pytest.mark.slow
 @pytest.mark.parametrize("workspace", ["", '[workspace]\nexclude = ["third_party"]'], ids=["package", "workspace"])
 def test_a_project_in_rust_finds_all_our_crates_in_its_own_folder(tmp_path, workspace):
     begin = 'cargo init --quiet --vcs none --name app && echo "$WORKSPACE" >> Cargo.toml'

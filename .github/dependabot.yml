@@ -18,13 +18,6 @@ updates:
       crates-major:
         patterns: ["*"]
         update-types: [major]
-    ignore:
-      # We use the major version that kube uses, so that it is compiled once.
-      - dependency-name: serde-saphyr
-        update-types: ["version-update:semver-major"]
-      # Cargo.toml says why it stays at version 2.
-      - dependency-name: walkdir
-        update-types: ["version-update:semver-major"]
 
   - package-ecosystem: npm
     directories: [/overlay-daemon/sdk/node, /tests/libraries, /tests/libraries/frameworks]

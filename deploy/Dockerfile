@@ -9,7 +9,7 @@
 #
 # `--build-arg PROFILE=quick` builds a less optimised daemon in half the time, and no static one. deploy/up and Compose
 # do that.
-FROM docker.io/library/rust:1.95-bookworm AS build-daemon
+FROM docker.io/library/rust:1.100-bookworm AS build-daemon
 ARG PROFILE=release
 COPY . /src
 RUN --mount=type=cache,id=overlay,target=/cache,sharing=locked /src/deploy/compile overlay-daemon "$PROFILE"

@@ -36,3 +36,7 @@ pub mod cases;
 mod tables;
 #[cfg(test)]
 mod source_rules;
+
+// Only the test targets use these. As dev-dependencies, they would give `cargo test` other features than `cargo build`, and
+// both would compile the workspace.
+use {h2 as _, jsonschema as _, k8s_openapi as _, overlay_core as _, overlay_files as _, ureq as _};

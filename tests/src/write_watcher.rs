@@ -123,6 +123,7 @@ pub fn changed_since(start: SystemTime, except: &Path) -> impl Iterator<Item = P
         })
         // Other processes create and remove files meanwhile.
         .filter_map(Result::ok)
-        .filter(move |entry| entry.file_type().is_file() && entry.metadata().is_ok_and(|data| data.ctime() >= start))
+        .filter(|entry| entry.file_type().is_file())
         .map(walkdir::DirEntry::into_path)
+        .filter(move |path| path.symlink_metadata().is_ok_and(|data| data.ctime() >= start))
 }

@@ -76,8 +76,10 @@ impl<'a> Document<'a> {
         let mut root = None;
         loop {
             match self.next()? {
-                (Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd, _) => {}
-                (Event::StreamEnd, _) => return Ok(root.unwrap_or_else(|| Node::new(Content::Leaf(Value::Null)))),
+                (Event::StreamStart { .. } | Event::DocumentStart { .. } | Event::DocumentEnd { .. }, _) => {}
+                (Event::StreamEnd { .. }, _) => {
+                    return Ok(root.unwrap_or_else(|| Node::new(Content::Leaf(Value::Null))));
+                }
                 (event, line) if root.is_none() => root = Some(self.node(event, line, 0)?),
                 (_, line) => {
                     return Err(Remark::new(line, "another document begins: put a line with only --- before it"));
@@ -91,7 +93,7 @@ impl<'a> Document<'a> {
         match self.events.next() {
             Some(Ok((event, span))) => Ok((event, self.line(span.start.line()))),
             Some(Err(error)) => Err(self.syntax_error(&error)),
-            None => Ok((Event::StreamEnd, self.raw.first_line)),
+            None => Err(Remark::new(self.raw.first_line, "invalid YAML: the document ends too early")),
         }
     }
 
@@ -114,14 +116,14 @@ impl<'a> Document<'a> {
     /// The node that begins with `event`, inside `depth` lists and maps.
     fn node(&mut self, event: Event<'a>, line: usize, depth: usize) -> Result<Rc<Node>, Remark> {
         let (content, anchor) = match event {
-            Event::Alias(anchor) => return self.alias(anchor, line, depth),
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Alias { anchor_id, .. } => return self.alias(anchor_id, line, depth),
+            Event::Scalar { value: text, style, anchor_id, tag, .. } => {
                 let value = self.scalar(&text, style, tag.as_deref(), line).and_then(Scalar::into_value);
-                (Content::Leaf(value.map_err(|message| Remark::new(line, message))?), anchor)
+                (Content::Leaf(value.map_err(|message| Remark::new(line, message))?), anchor_id)
             }
             _ if depth >= MAX_DEPTH => return Err(too_deep(line)),
-            Event::SequenceStart(_, anchor, _) => (self.list(depth + 1)?, anchor),
-            Event::MappingStart(_, anchor, _) => (self.map(depth + 1)?, anchor),
+            Event::SequenceStart { anchor_id, .. } => (self.list(depth + 1)?, anchor_id),
+            Event::MappingStart { anchor_id, .. } => (self.map(depth + 1)?, anchor_id),
             _ => return Err(Remark::new(line, "invalid YAML: a value is missing")),
         };
         let node = Node::new(content);
@@ -146,7 +148,7 @@ impl<'a> Document<'a> {
     fn scalar(&mut self, text: &str, style: ScalarStyle, tag: Option<&Tag>, line: usize) -> Result<Scalar, String> {
         match (tag, style) {
             (Some(tag), _) => Scalar::tagged(&tag.suffix_in_namespace("tag:yaml.org,2002:").unwrap_or_default(), text),
-            (None, ScalarStyle::Plain) => {
+            (None, ScalarStyle::Plain { .. }) => {
                 if self.false_space.is_none() && !text.is_ascii() {
                     self.false_space = false_space(text).map(|message| Remark::new(line, message));
                 }
@@ -160,7 +162,7 @@ impl<'a> Document<'a> {
         let mut items = Vec::new();
         loop {
             match self.next()? {
-                (Event::SequenceEnd, _) => return Ok(Content::List(items)),
+                (Event::SequenceEnd { .. }, _) => return Ok(Content::List(items)),
                 (event, line) => items.push(Child { line, node: self.node(event, line, depth)? }),
             }
         }
@@ -172,7 +174,7 @@ impl<'a> Document<'a> {
         let mut written = BTreeSet::new();
         loop {
             let (key, line) = match self.next()? {
-                (Event::MappingEnd, _) => return Ok(Content::Map(fields)),
+                (Event::MappingEnd { .. }, _) => return Ok(Content::Map(fields)),
                 (event, line) => (self.key(event, line, depth)?, line),
             };
             let (event, value_line) = self.next()?;
@@ -192,13 +194,13 @@ impl<'a> Document<'a> {
     /// The key that begins with `event`. None for the merge key `<<`.
     fn key(&mut self, event: Event<'a>, line: usize, depth: usize) -> Result<Option<String>, Remark> {
         let key = match event {
-            Event::Scalar(text, ScalarStyle::Plain, ..) if text == "<<" => return Ok(None),
+            Event::Scalar { value, style: ScalarStyle::Plain { .. }, .. } if value == "<<" => return Ok(None),
             // It was meant as indentation, so the field is in the wrong map.
-            Event::Scalar(text, ScalarStyle::Plain, ..) if text.starts_with(is_false_space) => {
-                Err(false_space(&text).unwrap_or_default())
+            Event::Scalar { value, style: ScalarStyle::Plain { .. }, .. } if value.starts_with(is_false_space) => {
+                Err(false_space(&value).unwrap_or_default())
             }
-            Event::Scalar(text, style, 0, tag) => {
-                self.scalar(&text, style, tag.as_deref(), line).and_then(Scalar::into_key)
+            Event::Scalar { value, style, anchor_id: 0, tag, .. } => {
+                self.scalar(&value, style, tag.as_deref(), line).and_then(Scalar::into_key)
             }
             other => match self.node(other, line, depth)?.content() {
                 Content::Leaf(Value::String(text)) => Ok(text.clone()),

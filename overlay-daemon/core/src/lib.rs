@@ -22,6 +22,8 @@
 //! | [`members`] | the mesh as one daemon sees it |
 //! | [`node`] | a whole daemon |
 
+#![cfg_attr(test, allow(clippy::single_range_in_vec_init, reason = "tests compare lists of ranges"))]
+
 pub mod route;
 pub mod memory;
 mod routine;

@@ -22,7 +22,6 @@ pub fn help(program: &str) -> String {
 }
 
 /// Prints the script for `program`.
-#[must_use]
 pub fn run(args: Args, mut program: clap::Command) -> ExitCode {
     // Into memory first: the generator panics if it can't write.
     let name = program.get_name().to_owned();

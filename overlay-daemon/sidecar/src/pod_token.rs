@@ -95,7 +95,7 @@ impl PodToken {
 
     /// Notes the file's tokens, also those with which an application opens a stream only after they were replaced.
     pub(crate) async fn follow(&self) -> Infallible {
-        let Some(file) = &self.file else { return std::future::pending().await };
+        let Some(file) = &self.file else { std::future::pending::<!>().await };
         loop {
             self.lock().read(file);
             sleep(IDLE_INTERVAL).await;

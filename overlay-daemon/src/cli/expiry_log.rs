@@ -18,7 +18,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Logs each warning when it is due. Unreadable files are left to whatever needs them to connect.
 pub(super) async fn run(files: Option<CredentialFiles>) -> Infallible {
-    let Some(files) = files else { return std::future::pending().await };
+    let Some(files) = files else { std::future::pending::<!>().await };
     let clock = Clock::start();
     let mut log = Log::default();
     let mut pair = PairState::Matching;

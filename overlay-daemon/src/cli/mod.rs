@@ -110,7 +110,6 @@ pub enum TokenCommand {
 }
 
 /// Runs a command to its end. Errors go to standard error.
-#[must_use]
 pub fn execute(command: Command) -> ExitCode {
     match command {
         Command::Pub(args) => run_async(publish::run(*args)),

@@ -14,8 +14,9 @@ use overlay_protocol::time::Millis;
 /// Each pair of bytes is a step: an action and its subject.
 pub fn streams(data: &[u8]) {
     let mut pair = Pair::new();
-    for step in data.chunks_exact(2) {
-        pair.step(step[0], step[1]);
+    let (steps, _rest) = data.as_chunks();
+    for &[kind, argument] in steps {
+        pair.step(kind, argument);
     }
     pair.settle();
 }

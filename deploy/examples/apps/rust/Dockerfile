@@ -1,5 +1,5 @@
 # docker build -f deploy/examples/apps/rust/Dockerfile -t example-app:1 .
-FROM docker.io/library/rust:1.95-bookworm AS build
+FROM docker.io/library/rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --release --locked -p example-app \

@@ -159,7 +159,7 @@ fn scan_folder(root: &Path, excludes: &Excludes) -> Result<Vec<Item>, SyncError>
             entry => entry.map_err(|error| walk_error(root, error))?,
         };
         let name = entry.path().strip_prefix(root).unwrap_or(entry.path());
-        let metadata = entry.metadata().map_err(|error| walk_error(root, error))?;
+        let metadata = fs::metadata(entry.path()).map_err(SyncError::reading(entry.path()))?;
         if metadata.is_dir() {
             items.push(Item::Folder(name.to_owned()));
         } else {

@@ -339,8 +339,8 @@ fn renewing_gossip_streams_loses_no_message() {
     let reader = sim.subscriber(1);
     for n in 0..100 {
         if n % 20 == 10 {
-            for node in 0..2 {
-                sim.nodes[node].handle_token(PeerToken(format!("token {n}").into()));
+            for node in &mut sim.nodes[..2] {
+                node.handle_token(PeerToken(format!("token {n}").into()));
             }
         }
         publish(&mut sim, 0, publisher, 3, &message(format!("m{n}")));

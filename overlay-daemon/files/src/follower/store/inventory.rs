@@ -63,7 +63,7 @@ impl Inventory {
         let mut inventory = Self::default();
         for entry in WalkDir::new(root).min_depth(1).into_iter().flatten() {
             let name = entry.path().strip_prefix(root).unwrap_or(entry.path()).to_owned();
-            match entry.metadata() {
+            match fs::symlink_metadata(entry.path()) {
                 Ok(file) if file.is_file() => {
                     inventory.files.insert(name, FileFacts::of(&file));
                 }

@@ -31,7 +31,7 @@ const LOG_FULL: Rejection = Rejection::retry_after(
 );
 const TOO_MANY_WAIT: Rejection = Rejection::retry_after(
     Status::Unavailable,
-    "too many messages wait for earlier ones: they may take a quarter of gossip.store_bytes",
+    "too many messages wait for earlier ones: raise gossip.store_bytes, of which they may take a quarter",
     500,
 );
 pub(crate) const STALE: Rejection =

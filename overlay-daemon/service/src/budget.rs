@@ -9,7 +9,7 @@
 //! | The sum is above 3/4 of the limit. | Buffers that only make it faster stop growing: see [`Budget::buffer_allowance`] and [`Budget::is_congested`]. |
 //! | The sum is near the limit. | New work is refused, in the order of its [`Priority`]. Some work first evicts caches, if that makes it fit. |
 //! | The count has an [excess](Budget::excess). | Admitted work has grown, or the limit was lowered. Caches are evicted, and connections whose clients don't read are closed. |
-//! | The sum has used up the margin. | The kernel is about to kill the process. Those connections are closed, whatever the count says, and [large steps wait](Budget::await_allocator). |
+//! | The sum exceeds the limit by more than a step. | The kernel is about to kill the process, so [large steps wait](Budget::await_allocator). |
 
 mod cgroup;
 mod gauge;
@@ -17,7 +17,7 @@ mod stalls;
 mod tally;
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -37,8 +37,9 @@ const FEW_STALLS: usize = 16;
 const STALL_BYTES: u64 = 64 << 10;
 /// An evicted connection closes as soon as its task runs.
 const CLOSE_TIME: Duration = Duration::from_millis(1);
-/// The allocator returns free memory within this time, a little after each interval.
+/// The allocator returns free memory within this time.
 const RETURN_TIME: Duration = Duration::from_secs(5);
+/// How often a waiting step measures again.
 const RETURN_INTERVAL: Duration = Duration::from_millis(25);
 /// Stands for no limit in an atomic.
 const NO_LIMIT: u64 = u64::MAX;
@@ -112,6 +113,8 @@ pub struct Budget {
     measuring: Option<Mutex<Measuring>>,
     /// What the last measurement has found beyond the count.
     uncounted: AtomicU64,
+    /// Whether the last large step has waited in vain. Further ones don't wait until the measurement has fallen.
+    has_waited_in_vain: AtomicBool,
     caches: Box<dyn Caches>,
     stalls: Stalls,
     refusals: Tally,
@@ -141,6 +144,7 @@ impl Budget {
             process_limit: AtomicU64::new(NO_LIMIT),
             measuring: None,
             uncounted: AtomicU64::new(0),
+            has_waited_in_vain: AtomicBool::new(false),
             caches: Box::new(caches),
             stalls: Stalls::default(),
             refusals: Tally::default(),
@@ -294,8 +298,8 @@ impl Budget {
         }
     }
 
-    /// By how many bytes the count exceeds the limit and the part of the margin that no step needs. New work never causes
-    /// that, even on the spare connections. It calls no cache, so a locked cache may ask.
+    /// By how many bytes the count exceeds the limit and the part of the margin that no step needs. Under Linux, new work
+    /// never causes that, even on the spare connections. It calls no cache, so a locked cache may ask.
     #[must_use]
     pub fn excess(&self) -> u64 {
         let Some(limit) = self.limit() else { return 0 };
@@ -303,12 +307,12 @@ impl Budget {
         self.counted().saturating_sub(limit + free_margin)
     }
 
-    /// How many uncounted bytes are beyond the limit and the room for a step. Admitted work has then grown beside memory
-    /// that the allocator has not returned yet.
-    fn measured_excess(&self) -> u64 {
-        let Some(limit) = self.limit() else { return 0 };
-        let margin = (limit / 32).max(STEP_BYTES as u64);
-        self.counter.total().saturating_sub(limit + margin).min(self.uncounted())
+    /// Whether uncounted memory takes the sum beyond the limit by more than a step.
+    fn lacks_room_for_step(&self) -> bool {
+        self.refresh();
+        let Some(limit) = self.limit() else { return false };
+        let step_room = (STEP_BYTES as u64).min(limit / 8).max(limit / 32);
+        self.uncounted() > 0 && self.counter.total() > limit + step_room
     }
 
     /// By how many bytes the buffers that only make the process faster may grow. If it is negative, they should shrink.
@@ -336,15 +340,14 @@ impl Budget {
         if self.stalls.len() > 0 {
             self.refresh();
         }
-        if self.excess() > 0 {
-            self.caches.evict_expendable();
+        if self.excess() == 0 {
+            return;
         }
+        self.caches.evict_expendable();
         if let excess @ 1.. = self.excess() {
             self.caches.evict(excess);
         }
-        if let excess @ 1.. = self.excess().max(self.measured_excess()) {
-            self.count_disconnects(self.stalls.evict(excess.div_ceil(STALL_BYTES)));
-        }
+        self.count_disconnects(self.stalls.evict(self.excess().div_ceil(STALL_BYTES)));
     }
 
     /// Gets back within the limit before admitted work grows by another step, as far as evictions can do that.
@@ -360,11 +363,14 @@ impl Budget {
     /// next one can't use, and the kernel counts those until the allocator returns them.
     pub async fn await_allocator(&self) {
         let deadline = Instant::now() + RETURN_TIME;
-        self.refresh();
-        while self.measured_excess() > 0 && Instant::now() < deadline {
+        while self.lacks_room_for_step() {
+            if self.has_waited_in_vain.load(Ordering::Relaxed) || Instant::now() >= deadline {
+                self.has_waited_in_vain.store(true, Ordering::Relaxed);
+                return;
+            }
             sleep(RETURN_INTERVAL).await;
-            self.refresh();
         }
+        self.has_waited_in_vain.store(false, Ordering::Relaxed);
     }
 
     /// Counts new work that was refused for lack of memory.

@@ -1,4 +1,4 @@
-//! Logs that a cap holds requests back. They succeed after a wait, so the application only finds them slow.
+//! Logs that a cap holds requests back. They are repeated, so the application at first only finds them slow.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

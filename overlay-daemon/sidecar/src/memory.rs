@@ -78,8 +78,8 @@ pub(super) fn check_capacity(budget: &Budget, bytes: usize) -> Result<(), Proble
     };
     budget.count_refusal();
     let detail = format!(
-        "this request needs at least {} MiB, and the sidecar's memory budget is {} MiB: send less at a time, with a large \
-         value in a request of its own (PUT /values/KEY), or raise {SETTING}",
+        "this request needs at least {} MiB, and the sidecar's memory budget is {} MiB: split it into smaller \
+         ones, or raise {SETTING}",
         bytes.div_ceil(1 << 20),
         limit >> 20
     );

@@ -153,7 +153,7 @@ pub(crate) struct Connector {
     last: Arc<Mutex<Option<LastUsed>>>,
     /// How the last attempt ended.
     failure: watch::Sender<Option<FailedAttempt>>,
-    /// The last 429 after which a request has waited.
+    /// The last rejection after which a request has waited.
     throttling: watch::Sender<Option<Rejection>>,
     /// The most that the kernel may hold of what a daemon has sent over TCP. None leaves that to the kernel.
     receive_buffer: Option<usize>,

@@ -85,33 +85,38 @@ fn only_an_excess_closes_connections_and_the_longest_stalled_go_first() {
 }
 
 #[test]
-fn what_only_the_measurement_has_found_keeps_new_work_out_and_closes_a_connection_only_beyond_the_margin() {
-    let limit = usize::try_from(budget().limit().unwrap()).unwrap();
-    for (uncounted, disconnects) in [(limit + STEP_BYTES, 0), (limit + STEP_BYTES + 1, 1)] {
-        let budget = budget();
-        let _stall = budget.begin_stall();
-        let _uncounted = budget.count(uncounted);
-        budget.uncounted.store(uncounted as u64, Ordering::Relaxed);
-        budget.evict_excess();
-        assert_eq!((budget.fits(Priority::Brief, 0), budget.disconnects()), (false, disconnects));
-    }
+fn what_only_the_measurement_has_found_keeps_new_work_out_and_closes_nothing() {
+    let budget = budget();
+    let _stall = budget.begin_stall();
+    let _uncounted = budget.count(40 * MIB);
+    budget.uncounted.store(40 << 20, Ordering::Relaxed);
+    budget.evict_excess();
+    assert_eq!((budget.fits(Priority::Brief, 0), budget.disconnects()), (false, 0));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_step_waits_until_the_allocator_has_returned_memory_but_not_for_ever() {
+async fn a_large_step_waits_for_the_allocator_but_only_once_in_vain() {
     let budget = budget();
-    let mut freed = budget.count(40 * MIB);
-    budget.uncounted.store(40 << 20, Ordering::Relaxed);
-    let began = Instant::now();
-    budget.await_allocator().await;
-    assert_eq!(began.elapsed(), RETURN_TIME);
+    let mut freed = budget.count(0);
+    let mut set_freed = |bytes| {
+        freed.set(bytes);
+        budget.uncounted.store(bytes as u64, Ordering::Relaxed);
+    };
+    let wait = async || {
+        let began = Instant::now();
+        budget.await_allocator().await;
+        began.elapsed()
+    };
+    set_freed(40 * MIB);
+    assert_eq!([wait().await, wait().await], [RETURN_TIME, Duration::ZERO]);
+    set_freed(0);
+    assert_eq!(wait().await, Duration::ZERO);
 
+    set_freed(40 * MIB);
     let returning = async {
         sleep(RETURN_TIME / 2).await;
-        freed.set(0);
-        budget.uncounted.store(0, Ordering::Relaxed);
+        set_freed(0);
     };
-    let began = Instant::now();
-    tokio::join!(budget.await_allocator(), returning);
-    assert!((RETURN_TIME / 2..RETURN_TIME).contains(&began.elapsed()));
+    let (waited, ()) = tokio::join!(wait(), returning);
+    assert!((RETURN_TIME / 2..RETURN_TIME).contains(&waited), "{waited:?}");
 }

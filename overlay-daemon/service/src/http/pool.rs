@@ -38,8 +38,8 @@ pub const SPARES: usize = 40;
 /// The two buffers of hyper.
 const HYPER_BYTES: usize = 2 * HYPER_BUFFER_BYTES;
 const IDLE_BYTES: usize = SOCKET_BYTES + RECEIVE_BUFFER_BYTES;
-/// A large receive buffer, and twice hyper's read buffer at its largest: a part of it is still in the request's body.
-const LARGE_BYTES: usize = 2 * LARGE_BUFFER_SIZE;
+/// Twice hyper's read buffer at its largest: a part of it is still in the request's body.
+const LARGE_HYPER_BYTES: usize = 128 << 10;
 /// A connection keeps so much of an unfinished head without a loan.
 const SHORT_HEAD_BYTES: usize = 1 << 10;
 /// A head takes this multiple of its length: hyper's buffer doubles as it grows, and routes copy the URL.
@@ -111,7 +111,7 @@ impl Pool {
     }
 
     fn large_bytes(&self) -> usize {
-        LARGE_BYTES + self.send_buffer_bytes(LARGE_BUFFER_SIZE)
+        LARGE_BUFFER_SIZE + LARGE_HYPER_BYTES + self.send_buffer_bytes(LARGE_BUFFER_SIZE)
     }
 
     fn share(&self) -> u64 {
@@ -258,7 +258,7 @@ impl Account {
         let own = if self.is_served { SERVED_BYTES } else { SOCKET_BYTES };
         let large = if self.has_large_buffers() { self.pool.large_bytes() } else { 0 };
         self.memory.set(own + inbound + outbound + self.head_bytes + large);
-        let large_in_kernel = large.saturating_sub(LARGE_BUFFER_SIZE);
+        let large_in_kernel = large.saturating_sub(LARGE_HYPER_BYTES);
         self.socket_buffers.set(inbound + outbound + large_in_kernel);
     }
 }

@@ -33,7 +33,6 @@ pub(super) fn wrap(words: impl IntoIterator<Item = OsString>) -> (PathBuf, Vec<O
 }
 
 /// Becomes the program. Returns only if that fails.
-#[must_use]
 pub fn run(Args { parent, words }: &Args) -> ExitCode {
     let Some((program, arguments)) = words.split_first() else { return ExitCode::FAILURE };
     let error = match set_parent_process_death_signal(Some(Signal::KILL)) {

@@ -23,7 +23,7 @@ from mesh import DEADLINE, PROGRAMS, Process, until
 HERE = Path(__file__).parent
 # tests/libraries/run has installed the built packages there.
 INSTALLED = Path(os.environ["OVERLAY_INSTALLED"])
-PYTHON = os.environ.get("OVERLAY_PYTHON", sys.executable)
+PYTHON = sys.executable
 COMMANDS = {
     "threads": [PYTHON, HERE / "apps/threads.py"],
     "asyncio": [PYTHON, HERE / "apps/tasks.py"],
@@ -60,7 +60,7 @@ class Failure(Exception):
 class Load:
     """A call of the cache's loader, which has read the database and waits for the suite."""
 
-    app: "App"
+    app: App
     number: int
     # That of `load_many` is a dict.
     value: str | dict | None

@@ -18,7 +18,7 @@ spec:
           volumeMounts: [{name: model, mountPath: /model}]
       containers:
         - name: replica
-          image: docker.io/library/python:3.13-slim
+          image: docker.io/library/python:3.15-slim
           command: [python, /app/replica.py, /model]
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           # The follower keeps its downloads beside this folder, where the replica doesn't see them.

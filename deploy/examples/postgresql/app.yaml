@@ -16,13 +16,13 @@ spec:
       # Your own image would contain the program and psycopg, and need neither this container nor the volumes.
       initContainers:
         - name: install
-          image: docker.io/library/python:3.13-slim
+          image: docker.io/library/python:3.15-slim
           command: [python, -m, pip, install, --no-cache-dir, --target, /tmp/packages, -r, /app/requirements.txt]
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts: [{name: app, mountPath: /app}, {name: tmp, mountPath: /tmp}]
       containers:
         - name: relay
-          image: docker.io/library/python:3.13-slim
+          image: docker.io/library/python:3.15-slim
           command: [python, /app/relay.py]
           # The topic, and then its tables.
           args: [prices, products]

@@ -19,13 +19,13 @@ spec:
       # Your own image would contain the program and its packages, and need neither this container nor the volumes.
       initContainers:
         - name: install
-          image: docker.io/library/python:3.13-slim
+          image: docker.io/library/python:3.15-slim
           command: [python, -m, pip, install, --no-cache-dir, --target, /tmp/packages, "httptools<1"]
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts: [{name: tmp, mountPath: /tmp}]
       containers:
         - name: shop
-          image: docker.io/library/python:3.13-slim
+          image: docker.io/library/python:3.15-slim
           command: [python, /app/replica.py]
           env:
             - {name: DATABASE, value: "shop-database:8700"}
@@ -53,7 +53,7 @@ spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: database
-          image: docker.io/library/python:3.13-slim
+          image: docker.io/library/python:3.15-slim
           command: [python, /app/database.py]
           env: [{name: DATABASE, value: "0.0.0.0:8700"}]
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}

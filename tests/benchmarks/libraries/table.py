@@ -66,7 +66,7 @@ class Row:
     # How the feeder sends the events that a subscription receives.
     sent_by: str = "publish"
 
-    def scaled(self, scale: float) -> "Row":
+    def scaled(self, scale: float) -> Row:
         return replace(
             self,
             count=max(round(self.count * scale), self.lanes),

@@ -48,9 +48,7 @@ def run(world, sidecar, name):
 def test_python(run, release, file):
     program = FOLDER / release / file
     # With this variable, mypy takes the package for an installed one, which needs its `py.typed`.
-    compile_with(
-        ["mypy", "--strict", "--python-version=3.10", program], INSTALLED, PYTHONPATH=str(INSTALLED / "python")
-    )
+    compile_with(["mypy", "--strict", program], INSTALLED, PYTHONPATH=str(INSTALLED / "python"))
     run(sys.executable, program)
 
 

@@ -13,7 +13,7 @@ spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: subscriber
-          image: docker.io/library/python:3.13-slim
+          image: docker.io/library/python:3.15-slim
           command: ["python", "/app/subscriber.py"]
           securityContext:
             allowPrivilegeEscalation: false
@@ -39,7 +39,7 @@ spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: publisher
-          image: docker.io/library/python:3.13-slim
+          image: docker.io/library/python:3.15-slim
           command: ["python", "/app/publisher.py"]
           securityContext:
             allowPrivilegeEscalation: false

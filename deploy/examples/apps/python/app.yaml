@@ -14,7 +14,7 @@ spec:
       # Your own image would contain the program and its packages, and need neither this container nor the volumes.
       initContainers:
         - name: install
-          image: docker.io/library/python:3.13-slim
+          image: docker.io/library/python:3.15-slim
           command: ["python", "-m", "pip", "install", "--no-cache-dir", "--target", "/tmp/packages", "httptools<1"]
           securityContext:
             allowPrivilegeEscalation: false
@@ -24,7 +24,7 @@ spec:
             - {name: tmp, mountPath: /tmp}
       containers:
         - name: subscriber
-          image: docker.io/library/python:3.13-slim
+          image: docker.io/library/python:3.15-slim
           command: ["python", "/app/subscriber.py"]
           env:
             - {name: PYTHONPATH, value: "/library:/tmp/packages"}
@@ -57,7 +57,7 @@ spec:
       # Your own image would contain the program and its packages, and need neither this container nor the volumes.
       initContainers:
         - name: install
-          image: docker.io/library/python:3.13-slim
+          image: docker.io/library/python:3.15-slim
           command: ["python", "-m", "pip", "install", "--no-cache-dir", "--target", "/tmp/packages", "httptools<1"]
           securityContext:
             allowPrivilegeEscalation: false
@@ -67,7 +67,7 @@ spec:
             - {name: tmp, mountPath: /tmp}
       containers:
         - name: publisher
-          image: docker.io/library/python:3.13-slim
+          image: docker.io/library/python:3.15-slim
           command: ["python", "/app/publisher.py"]
           env:
             - {name: PYTHONPATH, value: "/library:/tmp/packages"}

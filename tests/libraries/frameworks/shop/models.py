@@ -11,7 +11,7 @@ from first_read import first_read
 from rustyonions_overlay import Client
 
 
-class Topic(str, Enum):
+class Topic(str, Enum):  # noqa: UP042  # Unlike a StrEnum, its str() is not its value.
     PRICES = "shop.prices"
 
 

@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from enum import Enum
 from os import getpid
-from typing import Generic, TypeVar
 
 from ._encoding import check_seconds, plain
 from ._entries import Entries
@@ -15,9 +14,6 @@ from ._process import PerProcess
 from ._sidecar import TIMEOUT, Sidecar
 from ._waiting import Sleeps, Wake, block, suspend
 from ._watch import matches
-
-T = TypeVar("T")
-V = TypeVar("V")
 
 # It limits the harm of an invalidation that never comes.
 DEFAULT_TTL = 3600.0
@@ -76,14 +72,14 @@ def _by_name(keys: Iterable[str]) -> dict[str, str]:
     return {_checked_key(key): key for key in keys}
 
 
-def _checked_values(values: Mapping[str, V]) -> dict[str, V]:
+def _checked_values[V](values: Mapping[str, V]) -> dict[str, V]:
     if not isinstance(values, Mapping):
         raise TypeError("load_many must return a dict from each key to its value")
     # With the numbers of a database, each key would seem to be absent.
     return {_checked_key(key, ": convert those that load_many returns"): value for key, value in values.items()}
 
 
-def _synchronous(result: T) -> T:
+def _synchronous[T](result: T) -> T:
     # A lambda can hide an asynchronous function.
     if inspect.iscoroutine(result):
         result.close()
@@ -91,17 +87,17 @@ def _synchronous(result: T) -> T:
     return result
 
 
-def _asynchronous(result: Awaitable[T]) -> Awaitable[T]:
+def _asynchronous[T](result: Awaitable[T]) -> Awaitable[T]:
     if not inspect.isawaitable(result):
         raise TypeError("the cache of an AsyncClient needs an asynchronous loader: define it with async def")
     return result
 
 
-def _hits(entries: Entries[V], names: Iterable[str]) -> dict[str, V]:
+def _hits[V](entries: Entries[V], names: Iterable[str]) -> dict[str, V]:
     return {name: entry.value for name in names if (entry := entries.hit(name))}
 
 
-class _BaseCache(Generic[V]):
+class _BaseCache[V]:
     def __init__(self, sidecar: Sidecar, topic: str, load: object, load_many: object, settings: Settings) -> None:
         if not callable(load):
             raise TypeError("a cache needs a function that loads a key, as in cache(topic, load)")
@@ -175,7 +171,7 @@ class _BaseCache(Generic[V]):
         return self._outbox.get().send(keys, wake, timeout, may_block=may_block)
 
 
-class Cache(_BaseCache[V]):
+class Cache[V](_BaseCache[V]):
     """A read-through cache. Any thread may use it, and each process that does gets its own entries."""
 
     def __init__(
@@ -244,7 +240,7 @@ class Cache(_BaseCache[V]):
         block(lambda wake: self._until_current(wake, timeout))
 
 
-class AsyncCache(_BaseCache[V]):
+class AsyncCache[V](_BaseCache[V]):
     """A read-through cache with an asynchronous loader. Each process that uses it gets its own entries."""
 
     def __init__(

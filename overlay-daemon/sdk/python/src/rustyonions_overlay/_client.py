@@ -4,7 +4,7 @@ import asyncio
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, ExitStack
-from typing import TypeVar
+from typing import Self
 
 from . import _values
 from ._cache import DEFAULT_TTL, AsyncCache, Cache, Settings
@@ -21,11 +21,8 @@ from ._values import Answer, Listing, OnChange, Value
 from ._waiting import Sleeps, Wake, block, suspend
 from ._watch import AsyncWatch, Watch
 
-V = TypeVar("V")
-C = TypeVar("C", bound="_BaseClient")
-
-LoadMany = Callable[[list[str]], Mapping[str, V]]
-AsyncLoadMany = Callable[[list[str]], Awaitable[Mapping[str, V]]]
+type LoadMany[V] = Callable[[list[str]], Mapping[str, V]]
+type AsyncLoadMany[V] = Callable[[list[str]], Awaitable[Mapping[str, V]]]
 
 
 class _BaseClient:
@@ -36,7 +33,7 @@ class _BaseClient:
         self._sidecar = Sidecar(url, token, token_file)
 
     @classmethod
-    def in_memory(cls: type[C]) -> C:
+    def in_memory(cls) -> Self:
         """Returns a client for tests. It needs no sidecar, and its messages and values reach only itself."""
         client = cls.__new__(cls)
         client._sidecar = InMemorySidecar()
@@ -106,7 +103,7 @@ class Client(_BaseClient):
         block(lambda wake: watch._open(wake, timeout))
         return watch
 
-    def cache(
+    def cache[V](
         self,
         topic: str,
         load: Callable[[str], V],
@@ -135,7 +132,7 @@ class Client(_BaseClient):
                 stack.callback(part.close)
             block(self._flush_invalidations)
 
-    def __enter__(self) -> "Client":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -197,7 +194,7 @@ class AsyncClient(_BaseClient):
         await suspend(lambda wake: watch._open(wake, timeout))
         return watch
 
-    def cache(
+    def cache[V](
         self,
         topic: str,
         load: Callable[[str], Awaitable[V]],
@@ -231,7 +228,7 @@ class AsyncClient(_BaseClient):
                     stack.push_async_callback(asyncio.to_thread, part.close)
             await suspend(self._flush_invalidations)
 
-    async def __aenter__(self) -> "AsyncClient":
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:

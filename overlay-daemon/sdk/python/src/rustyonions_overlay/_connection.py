@@ -11,7 +11,7 @@ from ._channel import Channel
 from ._inbox import SILENCE, Inbox
 from ._tcp import complete
 
-Event = dict[str, Any]
+type Event = dict[str, Any]
 
 # What ends a connection. Another one may work.
 BROKEN = (OSError, ValueError)
@@ -53,7 +53,7 @@ class Connection:
         self.has_ended = True
         self.current_until = 0.0
 
-    def remainder(self) -> "Connection":
+    def remainder(self) -> Connection:
         """Returns what stays true after this connection is closed: that its reader is current until the deadline."""
         remainder = Connection(self.headers, self._deadline)
         remainder.has_ended = self.has_ended

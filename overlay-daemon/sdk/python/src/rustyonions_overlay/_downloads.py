@@ -17,7 +17,7 @@ _MAX_BYTES = 1 << 20
 _MAX_ENTRIES = 256
 
 # The answer for each key, or the error of its download.
-Results = dict[str, Answer | BaseException]
+type Results = dict[str, Answer | BaseException]
 
 
 def fits(batch: Sequence[Event], entry: Event) -> bool:

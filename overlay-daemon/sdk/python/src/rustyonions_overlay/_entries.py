@@ -2,7 +2,6 @@
 
 import math
 from time import monotonic
-from typing import Generic, TypeVar
 
 from ._connection import Connection, Event
 from ._flight import Entry
@@ -14,18 +13,16 @@ from ._store import Store
 from ._stream import Follower, stream_request
 from ._subscription import GAP, POSITION, handle_notice, is_pack
 
-V = TypeVar("V")
-
 
 def _invalidated_keys(event: Event) -> list[str] | None:
     """Returns None unless the message is an array of strings, or a pack of such arrays and strings."""
     keys = event.get("data")
     if is_pack(event):
-        keys = [key for item in event["data"] for key in (item if isinstance(item, list) else [item])]
+        keys = [*(item if isinstance(item, list) else [item]) for item in event["data"]]
     return keys if isinstance(keys, list) and all(isinstance(key, str) for key in keys) else None
 
 
-class Entries(Follower, Generic[V]):
+class Entries[V](Follower):
     """Follows the topic of a store."""
 
     def __init__(self, sidecar: Sidecar, topic: str, max_entries: int, ttl: float, *, require_relay: bool) -> None:

@@ -3,18 +3,15 @@
 from collections import OrderedDict
 from dataclasses import dataclass, field
 from time import monotonic
-from typing import Generic, TypeVar
 
 from ._waiting import Wake
-
-V = TypeVar("V")
 
 # When the newest load of a key has taken so long, one waiter starts another: it may hold what the loader needs.
 _TAKEOVER = 1.0
 
 
 @dataclass(slots=True)
-class Entry(Generic[V]):
+class Entry[V]:
     value: V
     # When its load began.
     began: float
@@ -22,23 +19,23 @@ class Entry(Generic[V]):
 
 
 @dataclass(eq=False, slots=True)
-class Waiter(Generic[V]):
-    flight: "Flight[V]"
+class Waiter[V]:
+    flight: Flight[V]
     wake: Wake
     # It has seen a load fail, or is itself within a loader of this key.
     must_load: bool
 
 
 @dataclass(eq=False, slots=True)
-class Load(Generic[V]):
+class Load[V]:
     """One key's part in a call of the loader."""
 
-    flight: "Flight[V]"
+    flight: Flight[V]
     began: float
 
 
 @dataclass(eq=False, slots=True)
-class Flight(Generic[V]):
+class Flight[V]:
     """The callers that share one key's first success, and never an error. Loads and waiters are oldest first."""
 
     key: str
@@ -51,13 +48,13 @@ class Flight(Generic[V]):
     has_begun: bool = False
     # Whether its first load waits for the end of an earlier flight, whose successor it is.
     is_held: bool = False
-    successor: "Flight[V] | None" = None
+    successor: Flight[V] | None = None
 
     @property
     def is_over(self) -> bool:
         return self.first_success is not None or not (self.loads or self.waiters or self.is_held)
 
-    def hold_behind(self, earlier: "Flight[V]") -> None:
+    def hold_behind(self, earlier: Flight[V]) -> None:
         earlier.successor = self
         self.is_held = True
         self.takeover_at = earlier.takeover_at

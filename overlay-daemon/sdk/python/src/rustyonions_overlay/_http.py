@@ -49,7 +49,7 @@ class Response:
     reason_phrase: str = ""
 
     @classmethod
-    def of_json(cls, members: object) -> "Response":
+    def of_json(cls, members: object) -> Response:
         return cls(200, content=json.dumps(members).encode())
 
     @property

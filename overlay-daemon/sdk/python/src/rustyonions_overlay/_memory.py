@@ -13,7 +13,7 @@ import uuid
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from urllib.parse import parse_qs, unquote
 
 from ._connection import AsyncConnection, Event, SyncConnection
@@ -29,7 +29,7 @@ _MAX_UNREAD_BYTES = 16 << 20
 
 _OUTAGE = {"reason": "partition", "detail": "the test has called set_current(False)"}
 
-Query = dict[str, list[str]]
+type Query = dict[str, list[str]]
 
 
 class _Stream(SyncConnection, AsyncConnection):
@@ -118,7 +118,7 @@ class _Value:
 
 def _time_in(seconds: float) -> str:
     try:
-        return (datetime.now(timezone.utc) + timedelta(seconds=seconds)).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+        return (datetime.now(UTC) + timedelta(seconds=seconds)).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     except OverflowError:
         return ""
 

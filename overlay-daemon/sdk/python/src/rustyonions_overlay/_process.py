@@ -10,9 +10,6 @@ import time
 import weakref
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 log = logging.getLogger("rustyonions_overlay")
 
@@ -21,7 +18,7 @@ log = logging.getLogger("rustyonions_overlay")
 _FORK_DELAY = 2.0
 
 
-class PerProcess(Generic[T]):
+class PerProcess[T]:
     """Gives each process its own state. It goes by the process id, since some servers fork without Python's hooks."""
 
     def __init__(self, create: Callable[[], T]) -> None:
@@ -41,10 +38,10 @@ class PerProcess(Generic[T]):
 @dataclass
 class _Process:
     # A fork holds it, so that no section begins.
-    gate: "threading.RLock" = field(default_factory=lambda: threading.RLock())
+    gate: threading.RLock = field(default_factory=lambda: threading.RLock())
     # Each running section holds its own lock. All locks are reentrant, since a log handler may fork.
-    sections: "set[threading.RLock]" = field(default_factory=set)
-    sockets: "weakref.WeakSet[socket.socket]" = field(default_factory=weakref.WeakSet)
+    sections: set[threading.RLock] = field(default_factory=set)
+    sockets: weakref.WeakSet[socket.socket] = field(default_factory=weakref.WeakSet)
 
 
 _process = PerProcess(_Process)

@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
+from typing import Self
 
 from ._encoding import PACK, encode, encode_json, message_headers, segment
 from ._process import PerProcess, start_thread
@@ -28,7 +29,7 @@ def publish_request(topic: str, body: bytes, content_type: str, headers: dict[st
 class _Event:
     body: bytes
     content_type: str
-    result: "Future[str] | asyncio.Future[str]"
+    result: Future[str] | asyncio.Future[str]
     # The event's id or error, on its way to `result`.
     outcome: str | OverlayError = ""
 
@@ -81,7 +82,7 @@ class _Queue:
         self._unreported: OverlayError | None = None
         sidecar.adopt(self)
 
-    def add(self, data: object, result: "Future[str] | asyncio.Future[str]", *, may_wait: bool) -> None:
+    def add(self, data: object, result: Future[str] | asyncio.Future[str], *, may_wait: bool) -> None:
         is_binary = isinstance(data, bytes | bytearray | memoryview)
         body, content_type = encode(data) if is_binary else (encode_json(data), PACK)
         if len(body) > _MAX_EVENT_BYTES:
@@ -187,7 +188,7 @@ class _BasePublisher:
 class Publisher(_BasePublisher):
     """Publishes on one topic, in the order of the calls. Any thread may use it."""
 
-    def publish(self, data: object) -> "Future[str]":
+    def publish(self, data: object) -> Future[str]:
         """Queues bytes or JSON, and blocks only while the queue is full. The future has the event's id or error."""
         result: Future[str] = Future()
         # A running future can't be cancelled, and a queued event can't be taken back.
@@ -199,7 +200,7 @@ class Publisher(_BasePublisher):
         """Waits for all queued events, and raises the first error that any event has had."""
         self._queue.get().close()
 
-    def __enter__(self) -> "Publisher":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -209,7 +210,7 @@ class Publisher(_BasePublisher):
 class AsyncPublisher(_BasePublisher):
     """Publishes on one topic, in the order of the calls."""
 
-    def publish(self, data: object) -> "asyncio.Future[str]":
+    def publish(self, data: object) -> asyncio.Future[str]:
         """Queues bytes or JSON, or raises if the queue is full. You may await the event's id, but need not."""
         result: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._queue.get().add(data, result, may_wait=False)
@@ -219,7 +220,7 @@ class AsyncPublisher(_BasePublisher):
         """Waits for all queued events, and raises the first error that any event has had."""
         await asyncio.to_thread(self._queue.get().close)
 
-    async def __aenter__(self) -> "AsyncPublisher":
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:

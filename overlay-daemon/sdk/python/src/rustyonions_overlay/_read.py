@@ -4,17 +4,15 @@ import math
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
 from time import monotonic
-from typing import Generic, TypeVar
+from typing import Self
 
 from ._flight import Entry, Load, Waiter
 from ._nesting import Loader, running_loaders, within
 from ._store import Store
 from ._waiting import Sleeps, Wake
 
-V = TypeVar("V")
 
-
-class Read(Generic[V]):
+class Read[V]:
     """Enter it, and repeat until `is_done`: wait `until_turn`, call the loader within `loading`, and `settle`.
 
     It never waits while it has a key to load, so two calls with several keys can't wait for each other.
@@ -33,7 +31,7 @@ class Read(Generic[V]):
         # It is set while the caller sleeps.
         self._wake: Wake | None = None
 
-    def __enter__(self) -> "Read[V]":
+    def __enter__(self) -> Self:
         store = self._store
         with store.lock:
             if self._is_fresh or not store.is_current():

@@ -90,7 +90,7 @@ class _Resources:
     pool: Pool
     async_pool: Pool
     # A part that runs a thread is referenced by that thread.
-    parts: "weakref.WeakSet[_Part]" = field(default_factory=weakref.WeakSet)
+    parts: weakref.WeakSet[_Part] = field(default_factory=weakref.WeakSet)
     parts_lock: threading.Lock = field(default_factory=threading.Lock)
     # Wakes the threads that pause before a retry.
     closed: threading.Event = field(default_factory=threading.Event)
@@ -168,7 +168,7 @@ class Sidecar:
         answer = await self._send_async(attempts)
         return AsyncHttpConnection(answer.channel, attempts.last_began)
 
-    def _send(self, attempts: "_Attempts") -> "_Answer":
+    def _send(self, attempts: _Attempts) -> _Answer:
         resources = self._resources.get()
         closed = attempts.request.closed or resources.closed
         while True:
@@ -177,7 +177,7 @@ class Sidecar:
                 return outcome
             closed.wait(outcome)
 
-    async def _send_async(self, attempts: "_Attempts") -> "_Answer":
+    async def _send_async(self, attempts: _Attempts) -> _Answer:
         pool = self._resources.get().async_pool
         while True:
             outcome = await attempts.make(pool)
@@ -291,7 +291,7 @@ class _Attempts:
         self._status = status
         try:
             self._detail = str(response.json()["detail"])
-        except (ValueError, LookupError, TypeError):
+        except ValueError, LookupError, TypeError:
             self._detail = response.reason_phrase
         if self._idempotency_key and status >= 500 and status != 503:
             self._maybe_accepted = True

@@ -5,13 +5,10 @@ import threading
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from ._atomic import Counter, atomic_ordered_dict
 from ._flight import Entry, Flight, Load, Waiter
 from ._nesting import running_loaders
-
-V = TypeVar("V")
 
 
 @dataclass(slots=True)
@@ -24,7 +21,7 @@ class Counts:
     loads: int = 0
 
 
-class Store(Generic[V]):
+class Store[V]:
     """When it is full, it evicts the least recently used entry.
 
     Callers share a load through its key's flight. An invalidation detaches the flight: nobody joins it any more, and

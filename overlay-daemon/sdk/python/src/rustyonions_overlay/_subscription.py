@@ -10,14 +10,12 @@ from abc import ABC, abstractmethod
 from collections import OrderedDict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any, Self
 
 from ._connection import BROKEN, AsyncConnection, Connection, Event, SyncConnection
 from ._encoding import PACK, duration, repeated
 from ._sidecar import REFUSAL_PAUSE, RETRY_PAUSE, ForkError, OverlayError, Request, Sidecar
 from ._stream import doubt_of, reconnect_warning, stream_request
-
-C = TypeVar("C", bound=Connection)
 
 POSITION = "io.rustyonions.overlay.position"
 GAP = "io.rustyonions.overlay.gap"
@@ -75,7 +73,7 @@ def _unpack(event: Event) -> list[Message]:
     return [Message(topic=topic, data=data, id=id, sender=sender, traceparent=traceparent) for id, data in items]
 
 
-class _BaseSubscription(ABC, Generic[C]):
+class _BaseSubscription[C: Connection](ABC):
     """Everything but I/O."""
 
     def __init__(self, sidecar: Sidecar, topics: Sequence[str], since: float | None, after: str | None) -> None:
@@ -180,7 +178,7 @@ class Subscription(_BaseSubscription[SyncConnection]):
             self._connection.close()
         self._handle_connected(self._sidecar.connect(self._request(timeout)))
 
-    def __iter__(self) -> "Subscription":
+    def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Message | Gap:
@@ -212,7 +210,7 @@ class Subscription(_BaseSubscription[SyncConnection]):
             if not self._is_reading:
                 connection.close()
 
-    def __enter__(self) -> "Subscription":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -222,7 +220,7 @@ class Subscription(_BaseSubscription[SyncConnection]):
 class AsyncSubscription(_BaseSubscription[AsyncConnection]):
     """An asynchronous iterator of messages and gaps, for one task at a time. A cancelled wait loses nothing."""
 
-    _reader: "asyncio.Task[None] | None" = None
+    _reader: asyncio.Task[None] | None = None
     _slice_ends = 0.0
     # Whether the loop has had a turn since the last event. It outlasts a cancelled wait.
     _has_yielded = False
@@ -232,7 +230,7 @@ class AsyncSubscription(_BaseSubscription[AsyncConnection]):
             self._connection.close()
         self._handle_connected(await self._sidecar.connect_async(self._request(timeout)))
 
-    def __aiter__(self) -> "AsyncSubscription":
+    def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Message | Gap:
@@ -296,7 +294,7 @@ class AsyncSubscription(_BaseSubscription[AsyncConnection]):
         if self._connection:
             self._connection.close()
 
-    async def __aenter__(self) -> "AsyncSubscription":
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:

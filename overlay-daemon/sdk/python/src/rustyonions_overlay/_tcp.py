@@ -13,14 +13,12 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from ._process import delaying_forks, hide_from_children
 
-T = TypeVar("T")
-
 # The address family, and the address in that family's form.
-Endpoint = tuple[int, Any]
+type Endpoint = tuple[int, Any]
 
 # The sizes of reads. A large buffer costs the C library several system calls, and most responses need none.
 SMALL_READ = 16 << 10
@@ -31,7 +29,7 @@ _LONGEST_STEP = 30.0
 _GRACE_TURNS = 3
 
 
-def complete(coroutine: Coroutine[Any, Any, T]) -> T:
+def complete[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Runs a coroutine that uses only a `BlockingSocket`."""
     try:
         coroutine.send(None)
@@ -178,10 +176,11 @@ class AsyncSocket(Socket):
     async def _look_up(host: str, port: int, deadline: float) -> list[Endpoint]:
         return await _cancel_at(deadline, asyncio.to_thread(_look_up, host, port))
 
-    async def _interrupt_at(self, deadline: float, step: Awaitable[T]) -> T:
+    async def _interrupt_at[T](self, deadline: float, step: Awaitable[T]) -> T:
         """Ends a step at the deadline by shutting the socket down.
 
-        Unlike `_cancel_at`, it needs no task, but works only on a socket that is connected.
+        Unlike `_cancel_at`, it spares a step whose bytes have arrived while the loop was blocked. It works only on a
+        socket that is connected.
         """
         self._alarm: asyncio.Handle = self._loop.call_later(_seconds_until(deadline), self._time_out, _GRACE_TURNS)
         try:
@@ -203,21 +202,10 @@ class AsyncSocket(Socket):
             self.interrupt()
 
 
-async def _cancel_at(deadline: float, step: Awaitable[T]) -> T:
-    """Cancels a step at the deadline. Before Python 3.12, `asyncio.wait_for` may swallow its caller's cancellation."""
-    task = asyncio.ensure_future(step)
-    # Otherwise asyncio would log an error that comes together with a cancellation.
-    task.add_done_callback(lambda _: task.cancelled() or task.exception())
-    timer = asyncio.get_running_loop().call_later(_seconds_until(deadline), task.cancel)
+async def _cancel_at[T](deadline: float, step: Awaitable[T]) -> T:
     try:
-        await asyncio.wait([task])
-    except asyncio.CancelledError:
-        # The loop must forget the socket before our caller closes it.
-        task.cancel()
-        await asyncio.wait([task])
-        raise
-    finally:
-        timer.cancel()
-    if task.cancelled():
-        raise TimeoutError("timed out")
-    return task.result()
+        async with asyncio.timeout(_seconds_until(deadline)):
+            return await step
+    except TimeoutError:
+        # That of asyncio has no message.
+        raise TimeoutError("timed out") from None

@@ -1,11 +1,10 @@
 """Values, the requests for them, and the answers that have them."""
 
 import base64
-import functools
 import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, fields
-from datetime import datetime, timedelta, timezone
+from datetime import datetime
 from typing import Any, NoReturn
 from urllib.parse import urlencode
 
@@ -51,24 +50,16 @@ class Value(_Metadata):
         """When the value's lifetime ends, or None if it has no end. Comparisons ignore it."""
         return getattr(self, "_expires", None)
 
+    def _state_names(self) -> list[str]:
+        """What `copy` and `pickle` keep. A new member comes last, where older versions ignore it and leave it out."""
+        return [*(field.name for field in fields(self)), "_content_type", "_expires"]
 
-def _state_names(value: Value) -> list[str]:
-    """What `copy` and `pickle` keep. A new member comes last, where older versions ignore it and leave it out."""
-    return [*(field.name for field in fields(value)), "_content_type", "_expires"]
+    def __getstate__(self) -> list[Any]:
+        return [getattr(self, name, None) for name in self._state_names()]
 
-
-def _get_state(value: Value) -> list[Any]:
-    return [getattr(value, name, None) for name in _state_names(value)]
-
-
-def _set_state(value: Value, state: list[Any]) -> None:
-    for name, member in zip(_state_names(value), state, strict=False):
-        object.__setattr__(value, name, member)
-
-
-# In Python 3.10, `dataclass` would replace these methods if they stood in the class.
-Value.__getstate__ = _get_state  # type: ignore
-Value.__setstate__ = _set_state  # type: ignore
+    def __setstate__(self, state: list[Any]) -> None:
+        for name, member in zip(self._state_names(), state, strict=False):
+            object.__setattr__(self, name, member)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -91,7 +82,7 @@ class Listing:
     remembers_since: datetime | None
 
 
-OnChange = Callable[[str, Value | None], object]
+type OnChange = Callable[[str, Value | None], object]
 
 
 def get_request(key: str, timeout: float) -> Request:
@@ -144,7 +135,7 @@ def _decode(content: bytes, content_type: str) -> Any:
         if _is_json(content_type):
             return json.loads(content)
         return content.decode() if content_type.lower().startswith("text/") else content
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return content
 
 
@@ -163,11 +154,5 @@ def remembers_since_of(members: Event) -> datetime | None:
     return _parse_time(members.get("remembers_since"))
 
 
-# The values of one write share their end.
-@functools.lru_cache(maxsize=64)
 def _parse_time(text: str | None) -> datetime | None:
-    if not text:
-        return None
-    # Python 3.10 parses neither the Z nor a fraction of any length.
-    fraction = timedelta(seconds=float("0" + text[19:-1]))
-    return datetime.fromisoformat(text[:19]).replace(tzinfo=timezone.utc) + fraction
+    return datetime.fromisoformat(text) if text else None

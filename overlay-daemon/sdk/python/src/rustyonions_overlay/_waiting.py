@@ -8,12 +8,9 @@ import asyncio
 import contextlib
 import threading
 from collections.abc import Callable, Generator
-from typing import TypeVar
 
-T = TypeVar("T")
-
-Wake = Callable[[], None]
-Sleeps = Generator[float, None, T]
+type Wake = Callable[[], None]
+type Sleeps[T] = Generator[float, None, T]
 
 # Locks and event loops refuse an infinite timeout.
 _LONGEST_SLEEP = 3600.0
@@ -35,7 +32,7 @@ class Signal:
         return self._unset.acquire(timeout=min(max(seconds, 0), _LONGEST_SLEEP))
 
 
-def block(wait: Callable[[Wake], Sleeps[T]]) -> T:
+def block[T](wait: Callable[[Wake], Sleeps[T]]) -> T:
     """Runs a wait in this thread."""
     woken = Signal()
     with contextlib.closing(wait(woken.set)) as sleeps:
@@ -48,7 +45,7 @@ def block(wait: Callable[[Wake], Sleeps[T]]) -> T:
             woken.wait(seconds)
 
 
-async def suspend(wait: Callable[[Wake], Sleeps[T]]) -> T:
+async def suspend[T](wait: Callable[[Wake], Sleeps[T]]) -> T:
     """Runs a wait in this task. It needs no thread of the loop's executor, which may be busy."""
     loop = asyncio.get_running_loop()
     woken = asyncio.Event()

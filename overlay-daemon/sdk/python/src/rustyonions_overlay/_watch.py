@@ -5,7 +5,7 @@ import threading
 import time
 from collections.abc import Sequence
 from datetime import datetime
-from typing import TypeVar
+from typing import Self
 
 from ._connection import Connection, Event
 from ._downloads import Results, answer_or_raise, download, fits, large_keys
@@ -15,8 +15,6 @@ from ._sidecar import TIMEOUT, OverlayError, Request, Sidecar
 from ._stream import Follower, doubt_of, stream_request
 from ._values import Answer, Listing, OnChange, Value, inline_value, remembers_since_of
 from ._waiting import Sleeps, Wake, block, is_loop_running, suspend
-
-W = TypeVar("W", bound="Watch")
 
 # After a fork, reads wait for the values until so long after the first read.
 _FORK_TIMEOUT = 1.0
@@ -219,7 +217,7 @@ class Watch:
         self._is_closed = True
         self._map.get().close()
 
-    def __enter__(self: W) -> W:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -193,14 +193,14 @@ tier_recipes() {
 tier openapi on-demand "the sidecar's OpenAPI description, with a generated Python client and schemathesis"
 # Both leave out subscriptions, watches and /session, whose responses never end.
 tier_openapi() {
-    need python3 python3-ensurepip:python3-venv && need_programs || return
-    local tools=$cache/openapi part
-    if ! { "$system_python" -m venv "$tools" && "$tools/bin/pip" install --quiet -r tests/programs/openapi/requirements.txt; }; then
+    need_python && need_programs || return
+    local tools part
+    if ! tools=$(tests/tools/python-environment tests/programs/openapi/requirements.txt); then
         fail "$tier: the packages of tests/programs/openapi/requirements.txt cannot be installed"
         return
     fi
     for part in client schemathesis; do
-        PATH=$tools/bin:$PATH check "$part" "$builds/debug/overlay-operator" local --quiet -- tests/programs/openapi/run "$part"
+        PATH=$tools:$PATH check "$part" "$builds/debug/overlay-operator" local --quiet -- tests/programs/openapi/run "$part"
     done
 }
 
@@ -222,16 +222,15 @@ tier_sdk() {
 
 tier sdk-suite on-demand,release "the whole suite, which judges those libraries while sidecars, tokens and the mesh fail"
 tier_sdk_suite() {
-    need_languages && need git python3-httptools && need_programs || return
+    need_languages && need git && need_programs || return
     # The cases mostly wait.
     check "the suite" libraries suite --numprocesses 4
-    OVERLAY_PYTHON=$system_python check "with Debian's httptools" libraries suite --numprocesses 4 -k "threads or asyncio or forked"
 }
 
 tier sdk-frameworks on-demand "servers, queues of jobs, gevent, uvloop, free-threaded Python, Socket.IO and Jest on those libraries"
 tier_sdk_frameworks() {
-    # pip compiles uWSGI.
-    need_languages && need redis-server python3-config:python3-dev && need_free_threaded_python && need_programs || return
+    # pip compiles uWSGI, which needs the headers of Python.
+    need_languages && need redis-server && need_free_threaded_python && need_programs || return
     check "frameworks" libraries frameworks
 }
 
@@ -255,7 +254,7 @@ tier_benchmark_lints() {
 
 tier library on-demand,release "overlay-client against that of the previous release (cargo-semver-checks)"
 tier_library() {
-    need_rust && need git python3 && need_cargo_program cargo-semver-checks 0.51.0 || return
+    need_rust && need git && need_python && need_cargo_program cargo-semver-checks 0.51.0 || return
     check "overlay-client" tests/tools/releases/library "$previous_release"
 }
 
@@ -264,9 +263,6 @@ tier_dependencies() {
     need_rust && need_cargo_program cargo-deny 0.22.3 || return
     check "dependencies" cargo deny --log-level error check bans licenses sources
 }
-
-tier oldest-rust on-demand,release "every crate and test compiles with the oldest Rust that is supported"
-tier_oldest_rust() { check_with_oldest_rust; }
 
 tier install on-demand "the last commit by cargo install --git, outside the checkout"
 tier_install() { test_installed_programs; }

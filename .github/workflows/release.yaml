@@ -110,6 +110,12 @@ jobs:
       - uses: azure/setup-helm@v5
         with:
           version: v4.2.0
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: actions/download-artifact@v7
         with:
           pattern: programs-*

@@ -9,7 +9,6 @@ use anyhow::{Context, Result, ensure};
 use overlay_tests::control_plane::free_ports;
 use overlay_tests::local_mesh::{self, Daemon, Mesh, one_mesh};
 use overlay_tests::process::Process;
-use overlay_tests::programs::SYSTEM_PYTHON;
 use overlay_tests::wait::{self, Poll};
 use overlay_tests::{manual, objects, profile, programs, status};
 use rustix::process::Signal;
@@ -108,7 +107,7 @@ fn every_replica_runs_a_new_model() -> Result<()> {
 
 /// `deploy/examples/revocations`. A key is removed while the replica has no watch, and the mesh has no tombstone for it.
 #[test]
-#[ignore = "needs Python with httptools: tests/run processes"]
+#[ignore = "needs Python with venv: tests/run processes"]
 fn a_replica_of_the_revocations_drops_what_was_removed_in_its_absence() -> Result<()> {
     let mesh = Mesh::start(&one_mesh("mesh", profile::primary(), r#"replicas: 1, values: {sources: ["revoked/*"]}"#))?;
     let daemon = mesh.ready()?.remove(0);
@@ -117,7 +116,7 @@ fn a_replica_of_the_revocations_drops_what_was_removed_in_its_absence() -> Resul
         let mut replace = objects::command(&daemon.socket, &["value", "replace", "revoked/*"])?;
         objects::output(replace.args(["--", "echo", keys]))
     };
-    let replica = Process::start("replica", Path::new(SYSTEM_PYTHON), &mesh.folder().join("replica"), |command| {
+    let replica = Process::start("replica", &programs::python()?, &mesh.folder().join("replica"), |command| {
         command.arg(source("../revocations/replica.py")).envs(programs::python_library());
         command.env("OVERLAY_URL", format!("http://{address}")).env("OVERLAY_TOKEN_FILE", daemon.file("token"));
     })?;
@@ -147,7 +146,7 @@ fn a_replica_of_the_revocations_drops_what_was_removed_in_its_absence() -> Resul
 
 /// `deploy/examples/cache`. Two keys change, but only one is invalidated. The other stays cached until a gap.
 #[test]
-#[ignore = "needs Python with httptools: tests/run processes"]
+#[ignore = "needs Python with venv: tests/run processes"]
 fn a_cache_drops_invalidated_keys_and_is_emptied_at_a_gap() -> Result<()> {
     const BURST: usize = 5_000;
     let spec = "replicas: 1, sidecar: {publish: [cache], subscribe: [cache]}";
@@ -156,14 +155,15 @@ fn a_cache_drops_invalidated_keys_and_is_emptied_at_a_gap() -> Result<()> {
     let database = tempfile::tempdir()?;
     let set_both = |value: &str| ["a", "b"].iter().try_for_each(|key| fs::write(database.path().join(key), value));
     set_both("old")?;
-    let command = [SYSTEM_PYTHON.into(), source("../cache/replica.py"), database.path().into(), "a".into(), "b".into()];
+    let python = programs::python()?;
+    let command = [python.clone(), source("../cache/replica.py"), database.path().into(), "a".into(), "b".into()];
     let replica = start("replica", &command, &mesh, &daemons)?;
     let answers = |line: &str| wait_for_answers(&replica, line);
     answers("a=old (cache), b=old (cache)")?;
 
     set_both("new")?;
-    let script = format!("(seq {BURST}; echo b) | {SYSTEM_PYTHON} \"$0\"");
-    let command = ["sh".into(), "-c".into(), script.into(), source("../cache/invalidate.py")];
+    let script = format!("(seq {BURST}; echo b) | \"$0\" \"$1\"");
+    let command = ["sh".into(), "-c".into(), script.into(), python, source("../cache/invalidate.py")];
     let mut writer = start("writer", &command, &mesh, &daemons)?;
     ensure!(writer.wait()?.success(), "{}", writer.log());
     answers("a=old (cache), b=new (cache)")?;
@@ -176,7 +176,7 @@ fn a_cache_drops_invalidated_keys_and_is_emptied_at_a_gap() -> Result<()> {
 /// The replica reads both keys during the outage, so it must not return to their old values. That a key which nobody reads
 /// meanwhile stays cached is a case of the tier `sdk`.
 #[test]
-#[ignore = "needs Python with httptools: tests/run processes"]
+#[ignore = "needs Python with venv: tests/run processes"]
 fn the_example_of_a_cache_reads_its_database_during_an_outage() -> Result<()> {
     let mesh = Mesh::start(&one_mesh("mesh", profile::primary(), "replicas: 1"))?;
     let daemon = mesh.ready()?.remove(0);
@@ -185,7 +185,7 @@ fn the_example_of_a_cache_reads_its_database_during_an_outage() -> Result<()> {
     let database = tempfile::tempdir()?;
     let set_both = |value: &str| ["a", "b"].iter().try_for_each(|key| fs::write(database.path().join(key), value));
     set_both("old")?;
-    let replica = Process::start("replica", Path::new(SYSTEM_PYTHON), &mesh.folder().join("replica"), |command| {
+    let replica = Process::start("replica", &programs::python()?, &mesh.folder().join("replica"), |command| {
         command
             .arg(source("../cache/replica.py"))
             .arg(database.path())

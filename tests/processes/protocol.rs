@@ -77,8 +77,7 @@ fn prepare(profile: Profile, key_exchange: KeyExchange, what: &str) -> Result<(D
 }
 
 fn run(mut command: Command) -> Result<String> {
-    let output =
-        command.stdin(Stdio::null()).output().context("python3 is missing (Debian: apt-get install python3)")?;
+    let output = command.stdin(Stdio::null()).output().context("python3 is missing")?;
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     ensure!(output.status.success(), "{}: {}after: {stdout}", output.status, String::from_utf8_lossy(&output.stderr));
     Ok(stdout)

@@ -55,7 +55,7 @@ fn the_page_of_the_example_applications_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs curl, and Python with httptools: tests/run processes"]
+#[ignore = "needs curl, and Python with venv: tests/run processes"]
 fn the_guide_to_messages_works() -> Result<()> {
     follow_guide("overlay-daemon/docs/messages.md", &["## Subscribe", "## Publish", "## Invalidate a cache"])
 }
@@ -96,7 +96,7 @@ fn follow_guide(page: &str, headings: &[&str]) -> Result<()> {
     steps.retain(|step| step.command.contains("overlay-operator local"));
     let tutorial = manual::steps("operator/docs/tutorial.md", "## Start a mesh")?;
     steps.extend(tutorial.into_iter().filter(|step| step.command.starts_with("api()")));
-    let mut with_library = format!("python3() {{ exec {} \"$@\"; }}", programs::SYSTEM_PYTHON);
+    let mut with_library = format!("python3() {{ exec '{}' \"$@\"; }}", programs::python()?.display());
     for (name, value) in programs::python_library() {
         with_library = format!("export {name}='{}'; {with_library}", value.display());
     }

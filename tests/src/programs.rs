@@ -14,8 +14,17 @@ pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap_or(Path::new("."))
 }
 
-/// Debian's Python, which has the httptools that the library for Python needs.
-pub const SYSTEM_PYTHON: &str = "/usr/bin/python3";
+/// A Python with the httptools that the library needs. Its virtual environment is made unless it is cached.
+///
+/// # Errors
+/// Python is missing, or its packages cannot be installed.
+pub fn python() -> Result<PathBuf> {
+    let script = repository().join("tests/tools/python-environment");
+    let made = command(script).stderr(std::process::Stdio::inherit()).output()?;
+    ensure!(made.status.success(), "the virtual environment for Python cannot be made: see above");
+    let folder = String::from_utf8(made.stdout)?;
+    Ok(Path::new(folder.trim()).join("python"))
+}
 
 /// The variables with which Python imports the library from the repository, and writes nothing there.
 pub fn python_library() -> [(&'static str, PathBuf); 2] {

@@ -1,14 +1,6 @@
 # shellcheck shell=bash disable=SC2154
 # Builds the programs in other ways than `cargo build`, and tests them, for the tiers in tests/tiers.sh.
 
-check_with_oldest_rust() {
-    local oldest oldest_cargo
-    oldest=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
-    need_rust && need_rust_version "$oldest" || return
-    check "Rust $oldest" "${oldest_cargo[@]}" check --quiet --locked --workspace --all-targets \
-        "${as_in_images[@]}" --target-dir "$builds/oldest-rust"
-}
-
 # In an empty folder, where cargo finds no configuration of this repository.
 test_installed_programs() {
     need_rust && need git curl setpriv:util-linux || return

@@ -36,6 +36,15 @@ lint_go() {
     done
 }
 
+# `tests/libraries/run lint` checks all other code in Python.
+lint_python() {
+    local scripts=(deploy/generate tests/tools/links tests/tools/releases/{record,record-cluster,library}) linters
+    linters=$(tests/tools/python-environment) || return
+    "$linters/ruff" check --quiet --no-cache --config tests/libraries/ruff.toml --ignore E501 \
+        tests/processes tests/programs "${scripts[@]}" &&
+        "$linters/mypy" --cache-dir="$work/mypy" --scripts-are-modules --disallow-untyped-defs deploy/examples/model "${scripts[@]}"
+}
+
 # Git for Windows converts line ends by default. Its checkout must have the same bytes as any other.
 same_checkout_on_windows() {
     local conversion
@@ -46,26 +55,22 @@ same_checkout_on_windows() {
 }
 
 check_sources() {
-    need_linters || return
+    need_linters && need_python || return
     check "formatting" lint fmt --all --check
     check "lints" lint_workspace
     check "documentation" document
-    need python3 && check "the library's interface" env ${lint_toolchain:+"RUSTUP_TOOLCHAIN=$lint_toolchain"} tests/tools/releases/library --check
+    check "the library's interface" env ${lint_toolchain:+"RUSTUP_TOOLCHAIN=$lint_toolchain"} tests/tools/releases/library --check
     need shellcheck && check "shell scripts" shellcheck --severity=warning --external-sources .ci/run \
         deploy/{up,compile,rootfs,static,licences/collect,package,registry,examples/{apps/run,unpack-secret,revocations/source.sh,requirement/send-compressed}} \
         tests/{run,tiers.sh,bench,cluster,programs/openapi/run,libraries/run,api_server/control_plane/deploy/{docker,kind}} \
-        tests/tools/{*.sh,base-image,python-image,corpus,kubernetes/{archive,build},releases/build}
-    local scripts=(deploy/generate tests/tools/links tests/tools/releases/{record,record-cluster,library})
-    need pyflakes3 && check "Python" pyflakes3 deploy tests/processes tests/programs/openapi "${scripts[@]}"
-    local mypy=(mypy --cache-dir="$work/mypy" --python-executable="$system_python")
-    need mypy && check "Python's types" "${mypy[@]}" --scripts-are-modules --disallow-untyped-defs \
-        deploy/examples/model "${scripts[@]}"
-    need go:golang-go && check "Go" lint_go
+        tests/tools/{*.sh,base-image,python-{environment,image},corpus,kubernetes/{archive,build},releases/build}
+    check "Python" lint_python
+    need_go && check "Go" lint_go
     check "one crypto provider" one_crypto_provider
     check "the library's dependencies" lean_library
-    need python3 && check "generated files" deploy/generate --check
+    check "generated files" deploy/generate --check
     check "licence texts" deploy/licences/collect --check
-    need python3 git && check "links" tests/tools/links
+    need git && check "links" tests/tools/links
     need git && check "line ends" same_checkout_on_windows
     need_promtool && check "alerts" promtool test rules tests/programs/alerts/*.yaml
     check "workflows" "$(tests/tools/kubernetes/build actionlint)/actionlint" .github/workflows/*.yaml

@@ -2,10 +2,7 @@
 # Finds, installs or builds the programs that the tiers of tests/run need. Each function reports a failure of the current
 # tier if it can't.
 
-# The Python that Debian's packages are for. The python3 in the PATH may be another one, such as pyenv's.
-system_python=/usr/bin/python3
-
-# need COMMAND[:PACKAGE]...: installs the Debian package of each missing command. python3-NAME stands for a module.
+# need COMMAND[:PACKAGE]...: installs the Debian package of each missing command.
 need() {
     local each command package status=0
     for each in "$@"; do
@@ -25,12 +22,7 @@ need() {
     return "$status"
 }
 
-is_installed() {
-    case $1 in
-    python3-*) "$system_python" -c "import ${1#python3-}" 2>/dev/null ;;
-    *) PATH=$PATH:/usr/lib/cni command -v "$1" >/dev/null ;;
-    esac
-}
+is_installed() { PATH=$PATH:/usr/lib/cni command -v "$1" >/dev/null; }
 
 # Debian's packages start no service while policy-rc.d forbids it.
 without_services() {
@@ -55,23 +47,6 @@ install_from_conda() { # FOLDER PACKAGE...
     local conda
     conda=$(type -P micromamba mamba conda | head -n 1)
     [ -n "$conda" ] && "$conda" create --quiet --yes --prefix "$1" --override-channels --channel conda-forge "${@:2}"
-}
-
-# need_rust_version VERSION: sets `oldest_cargo` to a command that runs this version's cargo. It comes from rustup, or
-# else from conda-forge.
-# shellcheck disable=SC2034 # The caller uses it.
-need_rust_version() {
-    local folder=$cache/rust-$1
-    if [ ! -x "$folder/bin/cargo" ]; then
-        oldest_cargo=(rustup run "$1" cargo)
-        "${oldest_cargo[@]}" --version >/dev/null 2>&1 && return 0
-        rustup toolchain install "$1" --profile minimal --no-self-update && return 0
-        install_from_conda "$folder" "rust=$1"
-    fi
-    oldest_cargo=(env "PATH=$folder/bin:$PATH" "$folder/bin/cargo")
-    [ -x "$folder/bin/cargo" ] && return 0
-    fail "$tier: Rust $1 is missing: rustup toolchain install $1"
-    return 1
 }
 
 # Sets `cargo_with_source` to a command that runs a cargo which can compile the standard library. The source comes from
@@ -172,28 +147,36 @@ need_promtool() { is_installed promtool || { need prometheus && need promtool; }
 
 # Other people's programs, which the ignored tests of processes/ use as clients.
 need_clients() {
-    need_promtool && need python3-httptools nginx:nginx-light haproxy curl openssl ip:iproute2 pgrep:procps && need_languages
+    need_promtool && need nginx:nginx-light haproxy curl openssl ip:iproute2 pgrep:procps && need_languages
 }
 
-has_node_20() { node -e 'process.exit(+(parseInt(process.versions.node) < 20))' 2>/dev/null; }
+has_python() { python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 15))'; }
+has_nodejs() { command -v npm && node -e 'process.exit(+(parseInt(process.versions.node) < 26))'; }
+has_go() { [[ $(go env GOVERSION) =~ ^go1\.([0-9]+) ]] && ((BASH_REMATCH[1] >= 27)); }
 
-# What the libraries need. The Node.js of Debian 12 is too old, so a newer one may come from conda-forge.
-need_languages() {
-    need python3 python3-ensurepip:python3-venv go:golang-go node:nodejs || return
-    has_node_20 && { need npm; return; }
-    local folder=$cache/nodejs-22
-    [ -x "$folder/bin/node" ] || install_from_conda "$folder" nodejs=22
+# need_language NAME VERSION: Debian's versions are too old, so one that `has_NAME` accepts may come from conda-forge.
+need_language() {
+    local folder=$cache/$1-$2
+    "has_$1" &>/dev/null && return 0
+    [ -d "$folder/bin" ] || install_from_conda "$folder" "$1=$2"
     PATH=$folder/bin:$PATH
-    has_node_20 && return 0
-    fail "$tier: Node.js 20 or newer is missing: install it, or micromamba, which gets it from conda-forge"
+    "has_$1" &>/dev/null && return 0
+    fail "$tier: $1 $2 or newer is missing: install it, or micromamba, which gets it from conda-forge"
     return 1
 }
 
-# Sets OVERLAY_FREE_THREADED_PYTHON. In version 3.14.0, threads that share an OrderedDict crash the interpreter.
+# tests/tools/python-environment uses flock.
+need_python() { need flock:util-linux && need_language python 3.15; }
+need_go() { need_language go 1.27; }
+
+# What the libraries need.
+need_languages() { need_python && need_go && need_language nodejs 26; }
+
+# Sets OVERLAY_FREE_THREADED_PYTHON.
 need_free_threaded_python() {
-    local folder=$cache/python-3.14.0t
+    local folder=$cache/python-3.15t
     export OVERLAY_FREE_THREADED_PYTHON=${OVERLAY_FREE_THREADED_PYTHON:-$folder/bin/python}
-    [ -x "$OVERLAY_FREE_THREADED_PYTHON" ] || install_from_conda "$folder" 'python=3.14.0=*_cp314t'
+    [ -x "$OVERLAY_FREE_THREADED_PYTHON" ] || install_from_conda "$folder" 'python=3.15.*=*_cp315t'
     [ -x "$OVERLAY_FREE_THREADED_PYTHON" ] && return 0
     fail "$tier: a free-threaded Python is missing: set OVERLAY_FREE_THREADED_PYTHON, or install micromamba, which gets it from conda-forge"
     return 1
@@ -206,7 +189,7 @@ need_root() { # REASON
 }
 
 need_namespaces() {
-    need_root "for network namespaces" && need ip:iproute2 unshare:util-linux nsenter:util-linux python3-httptools
+    need_root "for network namespaces" && need ip:iproute2 unshare:util-linux nsenter:util-linux && need_python
 }
 
 need_cgroups() { need_root "for memory cgroups" && need unshare:util-linux setsid:util-linux mount; }
@@ -216,7 +199,7 @@ need_node() {
     # The cluster loads br_netfilter, unless the kernel has it.
     [ -e /proc/sys/net/bridge ] || need modprobe:kmod || return
     need containerd runc iptables conntrack ip:iproute2 strip:binutils curl busybox host-local:containernetworking-plugins &&
-        need python3-ensurepip:python3-venv && need_programs || return
+        need_python && need_programs || return
     # shellcheck disable=SC2034 # tests/run stops the cluster when it ends.
     cluster=$builds/debug/cluster
 }
@@ -228,7 +211,7 @@ need_for() {
     processes | programs) need_programs ;;
     namespaces) need_namespaces && need_programs ;;
     memory) need_cgroups && need_programs ;;
-    api_server) need git openssl nginx:nginx-light && need_programs ;;
+    api_server) need git openssl nginx:nginx-light && need_python && need_programs ;;
     nodes) need_node ;;
     esac
 }

@@ -1,5 +1,5 @@
 name: Run tests
-description: Runs a command of the tests as root, with the pinned Rust and Go, and keeps what it has built.
+description: Runs a command of the tests as root, with the pinned Rust, Go, Python and Node.js, and keeps what it has built.
 inputs:
   command:
     description: The command and its arguments
@@ -20,6 +20,12 @@ runs:
       with:
         go-version-file: tests/tools/kubernetes/go.mod
         cache: false
+    - uses: actions/setup-python@v6
+      with:
+        python-version: "3.15"
+    - uses: actions/setup-node@v6
+      with:
+        node-version: 26
     # The builds take more than the 14 GB that a runner is sure to have.
     - name: Make room
       shell: bash

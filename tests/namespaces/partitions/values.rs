@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -22,6 +22,7 @@ const KEYS: usize = 1_000;
 
 /// The source of the list, and its replicas.
 struct Revocations {
+    python: PathBuf,
     replicas: Vec<Process>,
     folder: TempDir,
     sidecar: Host,
@@ -47,8 +48,7 @@ impl Revocations {
     fn add_replica(&mut self, world: &mut World, daemons: &[Host]) -> Result<()> {
         let sidecar = world.mesh.add_sidecar(daemons)?;
         let log = self.folder.path().join(self.replicas.len().to_string());
-        let python = Path::new(programs::SYSTEM_PYTHON);
-        let replica = world.mesh.network.start(sidecar, "replica", python, &log, |command| {
+        let replica = world.mesh.network.start(sidecar, "replica", &self.python, &log, |command| {
             command.arg(programs::repository().join("deploy/examples/revocations/replica.py"));
             command.envs(programs::python_library());
             command.env("OVERLAY_URL", format!("http://{}", service(sidecar)));
@@ -108,12 +108,14 @@ impl Revocations {
 
 #[test]
 fn no_replica_trusts_its_list_without_a_revoked_key() -> Result<()> {
+    // No package can be installed from within the test's network.
+    let python = programs::python()?;
     World::run(|world| {
         let all @ [a, b, c, d, e] = world.mesh.daemons;
         let folder = tempfile::tempdir()?;
         let sidecar = world.mesh.add_sidecar(&[a, b])?;
         fs::write(folder.path().join("token"), &world.mesh.token)?;
-        let mut list = Revocations { replicas: Vec::new(), folder, sidecar, accepted: Vec::new(), checks: 0 };
+        let mut list = Revocations { python, replicas: Vec::new(), folder, sidecar, accepted: Vec::new(), checks: 0 };
         let have = |count: usize| move |states: &[(bool, usize)]| states.iter().all(|state| *state == (true, count));
         list.add_replica(world, &all)?;
         list.add_replica(world, &[c, d, e])?;

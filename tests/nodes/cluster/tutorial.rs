@@ -12,7 +12,7 @@ use super::world::World;
 
 // The images of the examples. The cluster has no registry, so programs of this machine stand in for them.
 const BUSYBOX: &str = "docker.io/library/busybox:1.37";
-const PYTHON: &str = "docker.io/library/python:3.13-slim";
+const PYTHON: &str = "docker.io/library/python:3.15-slim";
 
 pub(crate) fn caches_a_price_and_changes_a_file_in_pods(world: &World) -> Result<()> {
     world.cluster.load(BUSYBOX, &["/bin/sh", "/bin/cat", "/bin/sleep"].map(PathBuf::from))?;

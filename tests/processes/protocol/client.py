@@ -12,9 +12,31 @@ import time
 
 from blake3 import blake3
 from oap1 import (
-    ACK_REQ, APP_E2E, BEGIN, CHUNK, COMP, CONTROL, END, EVENT, MAX_FRAME, MAX_MESSAGE, MESSAGE,
-    CHUNK_RECORD, GAP, PUBLISH_SUBSCRIBE, REQ, RESP, START, Closed, Frame, Session, connect, envelope,
-    publish_records, publisher_id, tls,
+    ACK_REQ,
+    APP_E2E,
+    BEGIN,
+    CHUNK,
+    CHUNK_RECORD,
+    COMP,
+    CONTROL,
+    END,
+    EVENT,
+    GAP,
+    MAX_FRAME,
+    MAX_MESSAGE,
+    MESSAGE,
+    PUBLISH_SUBSCRIBE,
+    REQ,
+    RESP,
+    START,
+    Closed,
+    Frame,
+    Session,
+    connect,
+    envelope,
+    publish_records,
+    publisher_id,
+    tls,
 )
 
 # OpenSSL supports X25519MLKEM768 from version 3.5 on, and offers it first.
@@ -193,13 +215,12 @@ def renews_its_tokens(client):
     events_after = renewed(client, session, events, drain=False)
     messages_after = renewed(client, session, messages)
     ids.append(client.publish(session, messages_after, b"after"))
-    either = lambda it: it.flags & EVENT and it.corr_id in (events, events_after)
     arrived = []
     for _ in ids:
-        event = session.next_where(either)
+        event = session.next_where(lambda it: it.flags & EVENT and it.corr_id in (events, events_after))
         header, payload = envelope(event.payload[1:])
         arrived.append((header.message_id(client.tenant), payload, event.corr_id == events_after))
-    assert [it[:2] for it in arrived] == list(zip(ids, (b"before", b"after"))), arrived
+    assert [it[:2] for it in arrived] == list(zip(ids, (b"before", b"after"), strict=True)), arrived
     assert arrived[1][2], "an event arrived under the old number after the renewal"
     _, answer = session.start(client.next_token, client.tenant, {"op": "renew", "stream": events})
     rejected(answer, 404, end=True)

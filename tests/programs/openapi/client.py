@@ -7,8 +7,21 @@ from pathlib import Path
 
 from overlay import AuthenticatedClient, models
 from overlay.api.default import (
-    begin_replace, delete_prefix, delete_value, describe_value, extend_object, fill_values, get_object, get_value,
-    has_object, list_values, publish, put_object, remove_object, replace_values, set_value,
+    begin_replace,
+    delete_prefix,
+    delete_value,
+    describe_value,
+    extend_object,
+    fill_values,
+    get_object,
+    get_value,
+    has_object,
+    list_values,
+    publish,
+    put_object,
+    remove_object,
+    replace_values,
+    set_value,
 )
 from overlay.types import File
 

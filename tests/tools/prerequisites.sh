@@ -172,11 +172,11 @@ need_go() { need_language go 1.27; }
 # What the libraries need.
 need_languages() { need_python && need_go && need_language nodejs 26; }
 
-# Sets OVERLAY_FREE_THREADED_PYTHON.
+# Sets OVERLAY_FREE_THREADED_PYTHON, by default to the newest that conda-forge has. That may be 3.14.
 need_free_threaded_python() {
-    local folder=$cache/python-3.15t
+    local folder=$cache/python-free-threaded
     export OVERLAY_FREE_THREADED_PYTHON=${OVERLAY_FREE_THREADED_PYTHON:-$folder/bin/python}
-    [ -x "$OVERLAY_FREE_THREADED_PYTHON" ] || install_from_conda "$folder" 'python=3.15.*=*_cp315t'
+    [ -x "$OVERLAY_FREE_THREADED_PYTHON" ] || install_from_conda "$folder" 'python=*=*_cp3*t'
     [ -x "$OVERLAY_FREE_THREADED_PYTHON" ] && return 0
     fail "$tier: a free-threaded Python is missing: set OVERLAY_FREE_THREADED_PYTHON, or install micromamba, which gets it from conda-forge"
     return 1

@@ -18,7 +18,7 @@ def _invalidated_keys(event: Event) -> list[str] | None:
     """Returns None unless the message is an array of strings, or a pack of such arrays and strings."""
     keys = event.get("data")
     if is_pack(event):
-        keys = [*(item if isinstance(item, list) else [item]) for item in event["data"]]
+        keys = [key for item in event["data"] for key in (item if isinstance(item, list) else [item])]
     return keys if isinstance(keys, list) and all(isinstance(key, str) for key in keys) else None
 
 

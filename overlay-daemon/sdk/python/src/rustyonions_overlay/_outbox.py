@@ -186,7 +186,7 @@ class Outbox:
     def _replace_queue(self) -> _Message:
         """Returns the message that empties the other caches, which is then the only one in the queue."""
         if not (self._queue and self._queue[0].is_clear):
-            clear = _Message(is_clear=True, calls={*message.calls for message in self._queue})
+            clear = _Message(is_clear=True, calls={call for message in self._queue for call in message.calls})
             self._queue = deque([clear])
             self._queued_keys.clear()
         return self._queue[0]

@@ -6,7 +6,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from ._atomic import Counter, atomic_ordered_dict
+from ._atomic import Counter
 from ._flight import Entry, Flight, Load, Waiter
 from ._nesting import running_loaders
 
@@ -31,7 +31,7 @@ class Store[V]:
 
     def __init__(self, max_entries: int, ttl: float, is_current: Callable[[], bool]) -> None:
         self.is_current = is_current
-        self.entries: OrderedDict[str, Entry[V]] = atomic_ordered_dict()
+        self.entries: OrderedDict[str, Entry[V]] = OrderedDict()
         self.counts = Counts()
         self.hits = Counter()
         self.flushes = Counter()
@@ -56,7 +56,7 @@ class Store[V]:
                     next(self.flushes.ticks)
                 # Unlike `clear`, this is atomic even if values have finalizers.
                 self._flights = {}
-                self.entries = atomic_ordered_dict()
+                self.entries = OrderedDict()
             for key in keys or ():
                 self._drop_key(key)
         finally:

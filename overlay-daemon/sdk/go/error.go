@@ -39,8 +39,7 @@ func (e *Error) orNil() error {
 
 // statusOf returns the status with which the sidecar has refused a request, or else 0.
 func statusOf(err error) int {
-	var failure *Error
-	if errors.As(err, &failure) {
+	if failure, isOurs := errors.AsType[*Error](err); isOurs {
 		return failure.Status
 	}
 	return 0

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -120,11 +119,7 @@ func (s *sidecar) repeat(ctx, lifetime context.Context, r request, mode bodyMode
 	header := http.Header{}
 	maps.Copy(header, r.header)
 	if isWrite {
-		key := make([]byte, 16)
-		if _, err := rand.Read(key); err != nil {
-			return httpResponse{}, &Error{Detail: err.Error(), cause: err}
-		}
-		header.Set("Idempotency-Key", hex.EncodeToString(key))
+		header.Set("Idempotency-Key", rand.Text())
 	}
 	if r.content.contentType != "" {
 		header.Set("Content-Type", r.content.contentType)

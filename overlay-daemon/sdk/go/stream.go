@@ -102,9 +102,9 @@ func (s *stream) reportProgress() {
 func (s *stream) explain() (status int, detail string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var refusal *Error
+	refusal, isRefusal := errors.AsType[*Error](s.failure)
 	switch c := s.connection.Load(); {
-	case errors.As(s.failure, &refusal):
+	case isRefusal:
 		return refusal.Status, refusal.Detail
 	case s.failure != nil:
 		return 0, s.failure.Error()

@@ -1,6 +1,6 @@
 module overlay.rustyonions.io/tests/benchmarks/hits
 
-go 1.23
+go 1.27
 
 require (
 	github.com/hashicorp/golang-lru/v2 v2.0.7
@@ -8,9 +8,9 @@ require (
 )
 
 require (
-	github.com/segmentio/asm v1.1.3 // indirect
+	github.com/segmentio/asm v1.2.1 // indirect
 	github.com/segmentio/encoding v0.5.4 // indirect
-	golang.org/x/sys v0.0.0-20211110154304-99a53858aa08 // indirect
+	golang.org/x/sys v0.51.0 // indirect
 )
 
 replace overlay.rustyonions.io/overlay => ../../../overlay-daemon/sdk/go

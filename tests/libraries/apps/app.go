@@ -106,12 +106,12 @@ func encode(data []byte, contentType string) any {
 }
 
 func outcome(result any, err error) object {
-	var failure *overlay.Error
+	failure, isOurs := errors.AsType[*overlay.Error](err)
 	text := fmt.Sprintf("%+v %#v", err, err)
 	switch {
 	case err == nil:
 		return object{"result": result}
-	case errors.As(err, &failure):
+	case isOurs:
 		return object{"error": object{"status": orNil(failure.Status), "detail": failure.Detail, "maybe": failure.MaybeAccepted, "text": text}}
 	}
 	return object{"error": object{"invalid": strings.HasPrefix(err.Error(), "overlay: "), "text": text}}
@@ -258,12 +258,8 @@ func together(ctx context.Context, calls []command) (any, error) {
 	results := make([]any, len(calls))
 	failures := make([]error, len(calls))
 	var running sync.WaitGroup
-	running.Add(len(calls))
 	for index, c := range calls {
-		go func() {
-			defer running.Done()
-			results[index], failures[index] = runInTime(ctx, c)
-		}()
+		running.Go(func() { results[index], failures[index] = runInTime(ctx, c) })
 	}
 	running.Wait()
 	return results, cmp.Or(failures...)

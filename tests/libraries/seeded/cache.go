@@ -306,8 +306,7 @@ func (r *run) run() {
 	}
 	var working sync.WaitGroup
 	for worker := range uint64(workers) {
-		working.Add(1)
-		go func() { defer working.Done(); r.work(rand.New(rand.NewPCG(r.seed, worker))) }()
+		working.Go(func() { r.work(rand.New(rand.NewPCG(r.seed, worker))) })
 	}
 	working.Wait()
 	close(r.ended)
@@ -329,8 +328,7 @@ func main() {
 	// The seeds run together, since each spends most of its time behind loads that are stuck.
 	var running sync.WaitGroup
 	for seed := first; seed < end; seed++ {
-		running.Add(1)
-		go func() { defer running.Done(); (&run{seed: seed, ended: make(chan struct{})}).run() }()
+		running.Go(func() { (&run{seed: seed, ended: make(chan struct{})}).run() })
 	}
 	running.Wait()
 	situations.Lock()

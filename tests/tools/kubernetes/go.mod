@@ -2,7 +2,7 @@
 // these are compiled once.
 module overlay.rustyonions.io/tests/kubernetes
 
-go 1.26.0
+go 1.27
 
 require (
 	go.etcd.io/etcd/server/v3 v3.7.0

@@ -13,7 +13,7 @@ spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: subscriber
-          image: docker.io/library/golang:1.26
+          image: docker.io/library/golang:1.27
           # It compiles the program first. Your own image would contain it.
           command: ["sh", "-c", "go build -C /app -o /tmp/subscriber subscriber.go && exec /tmp/subscriber"]
           env:
@@ -48,7 +48,7 @@ spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: publisher
-          image: docker.io/library/golang:1.26
+          image: docker.io/library/golang:1.27
           # It compiles the program first. Your own image would contain it.
           command: ["sh", "-c", "go build -C /app -o /tmp/publisher publisher.go && exec /tmp/publisher"]
           env:

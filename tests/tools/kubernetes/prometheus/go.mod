@@ -1,7 +1,7 @@
 // Prometheus; see ../build. Apart from its operator, whose Kubernetes client is another one.
 module overlay.rustyonions.io/tests/kubernetes/prometheus
 
-go 1.26.0
+go 1.27
 
 require github.com/prometheus/prometheus v0.305.0
 

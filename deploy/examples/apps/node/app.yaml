@@ -14,7 +14,7 @@ spec:
       # Your own image would contain the program and the library, and need neither this container nor the volumes.
       initContainers:
         - name: install
-          image: docker.io/library/node:22-slim
+          image: docker.io/library/node:26-slim
           command: ["tar", "-xzf", "/library/overlay.tgz", "--strip-components=1", "-C", "/package"]
           securityContext:
             allowPrivilegeEscalation: false
@@ -25,7 +25,7 @@ spec:
             - {name: package, mountPath: /package}
       containers:
         - name: subscriber
-          image: docker.io/library/node:22-slim
+          image: docker.io/library/node:26-slim
           command: ["node", "/app/subscriber.mjs"]
           securityContext:
             allowPrivilegeEscalation: false
@@ -55,7 +55,7 @@ spec:
       # Your own image would contain the program and the library, and need neither this container nor the volumes.
       initContainers:
         - name: install
-          image: docker.io/library/node:22-slim
+          image: docker.io/library/node:26-slim
           command: ["tar", "-xzf", "/library/overlay.tgz", "--strip-components=1", "-C", "/package"]
           securityContext:
             allowPrivilegeEscalation: false
@@ -66,7 +66,7 @@ spec:
             - {name: package, mountPath: /package}
       containers:
         - name: publisher
-          image: docker.io/library/node:22-slim
+          image: docker.io/library/node:26-slim
           command: ["node", "/app/publisher.mjs"]
           securityContext:
             allowPrivilegeEscalation: false

@@ -64,7 +64,7 @@ function invalidatedKeys(event: CloudEvent): Keys {
 function checkValues<V>(values: ReadonlyMap<string, V>): ReadonlyMap<string, V> {
   if (!types.isMap(values)) throw new TypeError("loadMany must return a Map from each key to its value");
   // With the numbers of a database, each key would seem to be absent.
-  if ([...values.keys()].some((key) => typeof key !== "string")) {
+  if (values.keys().some((key) => typeof key !== "string")) {
     throw new TypeError("the keys of a cache are strings: convert those that loadMany returns");
   }
   return values;

@@ -65,7 +65,7 @@ export function hasRoundedInteger(data: unknown): boolean {
 }
 
 export function wellFormed(text: string): string {
-  if (/\p{Surrogate}/u.test(text)) throw new TypeError("a string has half a surrogate pair");
+  if (!text.isWellFormed()) throw new TypeError("a string has half a surrogate pair");
   return text;
 }
 

@@ -1,7 +1,5 @@
 // The library's error.
 
-import { types } from "node:util";
-
 /** A request has failed. */
 export class OverlayError extends Error {
   override readonly name = "OverlayError";
@@ -23,6 +21,6 @@ export class OverlayError extends Error {
 /** @internal */
 export function describe(error: unknown): string {
   // Under Jest, the errors of Node.js itself are no instances of `Error`.
-  if (!(error instanceof Error || types.isNativeError(error))) return String(error);
+  if (!Error.isError(error)) return String(error);
   return error.message || ((error as NodeJS.ErrnoException).code ?? error.name);
 }

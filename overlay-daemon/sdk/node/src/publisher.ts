@@ -70,7 +70,8 @@ export class Publisher {
     if (this.#queue.length >= MAX_QUEUED_EVENTS || this.#bytes + size > MAX_QUEUED_BYTES) {
       throw new OverlayError("the publisher's queue is full: wait for earlier events first");
     }
-    const result = new Promise<string>((resolve, reject) => this.#queue.push({ ...content, resolve, reject }));
+    const { promise: result, resolve, reject } = Promise.withResolvers<string>();
+    this.#queue.push({ ...content, resolve, reject });
     // An unhandled rejection would end the process.
     result.catch(() => undefined);
     this.#bytes += size;

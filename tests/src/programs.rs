@@ -102,14 +102,10 @@ pub fn built(name: &str) -> Result<PathBuf> {
         return Ok(Path::new(&folder).join(name));
     }
     let test = env::current_exe().context("the path of the running test")?;
-    // TARGET/debug/deps/control_plane-HASH, or TARGET/debug/cluster -> TARGET/debug
-    let folder = test.parent().context("a program has a folder")?;
-    let folder = if folder.ends_with("deps") { folder.parent().unwrap_or(folder) } else { folder };
-    let program = folder.join(name);
-    if !program.is_file() {
-        bail!("{} is not built: run `cargo build` first, or `cargo test` without a target", program.display());
-    }
-    Ok(program)
+    // Cargo keeps a test some levels below the folder of its profile, such as TARGET/debug.
+    let mut places = test.ancestors().skip(1).map(|folder| folder.join(name));
+    let program = places.find(|place| place.is_file());
+    program.with_context(|| format!("{name} is not built: run `cargo build` first, or `cargo test` without a target"))
 }
 
 /// The command for any program. Tests make no other, so no program inherits the settings of the developer's shell, not

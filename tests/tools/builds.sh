@@ -7,7 +7,7 @@ test_installed_programs() {
     local folder=$work/install
     mkdir "$folder" && git clone --quiet "$root" "$folder/clone"
     # Only dependencies are kept: cargo would take the libraries of another commit for current.
-    rm -rf "$cache"/install/debug/.fingerprint/overlay-*
+    rm -rf "$cache"/install/debug/build/overlay-*
     local install=(env -C "$folder" CARGO_TARGET_DIR="$cache/install" CARGO_INCREMENTAL=0 cargo install --quiet
         --debug --locked --root "$folder" --git "file://$folder/clone")
     check "cargo install of the daemon" "${install[@]}" overlay-daemon --features jemalloc

@@ -202,7 +202,7 @@ async fn more_replays_than_sessions_take_turns() {
     // Each session has an origin that no other knows, so no two feeds can be joined.
     tasks.spawn(async move {
         let mut sessions = JoinSet::new();
-        for origin in 1..100 {
+        for origin in 1..u64::MAX {
             let mut daemon = ScriptedDaemon::new(listener.accept().await.unwrap().0);
             sessions.spawn(async move {
                 let start = accept_follow(&mut daemon, &progress(Some(Cause::Partition), exact(origin, 1))).await;

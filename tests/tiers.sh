@@ -229,7 +229,6 @@ tier_sdk_suite() {
 
 tier sdk-frameworks on-demand "servers, queues of jobs, gevent, uvloop, free-threaded Python, Socket.IO and Jest on those libraries"
 tier_sdk_frameworks() {
-    # pip compiles uWSGI, which needs the headers of Python.
     need_languages && need redis-server && need_free_threaded_python && need_programs || return
     check "frameworks" libraries frameworks
 }

@@ -138,7 +138,7 @@ def may_leave_threads() -> bool:
 
 
 def start_thread(name: str, run: Callable[[], None], *, daemon: bool) -> LibraryThread | None:
-    """Returns None if the caller must do the work itself. Some versions of Python start no thread in `atexit`."""
+    """Returns None if the caller must do the work itself."""
     if not may_leave_threads():
         return None
     thread = LibraryThread(target=run, name=name, daemon=daemon)

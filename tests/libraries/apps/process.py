@@ -137,7 +137,10 @@ def invalidate_with_handler(cache, step, handler):
     """Runs the handler at one of the outbox's calls, where Python checks for signals. Returns false after the last."""
     steps = itertools.count()
 
-    def profile(frame, event, _):
+    def profile(frame, event, function):
+        # Python handles no signal between taking a lock and entering its `with` block.
+        if event == "c_return" and function.__name__ == "__enter__":
+            return
         if event in ("call", "c_return") and frame.f_code.co_filename.endswith("_outbox.py") and next(steps) == step:
             handler()
 

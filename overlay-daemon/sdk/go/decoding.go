@@ -2,7 +2,8 @@ package overlay
 
 import "github.com/segmentio/encoding/json"
 
-// decodeJSON decodes an answer or a line of the sidecar. With encoding/json, receiving takes twice the CPU time.
+// decodeJSON decodes an answer or a line of the sidecar. encoding/json/v2 takes 1.4 times the CPU time for a small
+// message, and 7 times for a large one in Base64.
 //
 // The result shares no memory with the text, so a value that the application keeps doesn't hold on to a whole list.
 func decodeJSON(text []byte, target any) error { return json.Unmarshal(text, target) }

@@ -202,12 +202,15 @@ func (s *sidecar) attempt(ctx context.Context, r request, token string, mode bod
 		return answer, nil
 	}
 	defer incoming.Body.Close()
-	answer.content, err = readBody(incoming)
+	if r.readBody != nil && answer.isAnswer() {
+		answer.content, err = r.readBody(incoming.Body)
+	} else {
+		answer.content, err = readBody(incoming)
+	}
 	return answer, err
 }
 
 func readBody(incoming *http.Response) ([]byte, error) {
-	// For a long list, a buffer that doubles would allocate four times its size.
 	if incoming.ContentLength < 0 {
 		return io.ReadAll(incoming.Body)
 	}

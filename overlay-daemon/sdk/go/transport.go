@@ -2,6 +2,7 @@ package overlay
 
 import (
 	"context"
+	"io"
 	"net/http"
 	"time"
 )
@@ -31,6 +32,8 @@ type request struct {
 	content      content
 	// If it is set, it gets each failure after which the request is repeated.
 	onRetry func(Error)
+	// If it is set, it reads the body of each successful answer over HTTP, and returns the response's content.
+	readBody func(io.Reader) ([]byte, error)
 	// The stream's reader runs no code of the application, so a writer in this process may wait for it.
 	isPrompt bool
 }

@@ -126,16 +126,20 @@ func (c *Client) List(ctx context.Context, keys []string) (Listing, error) {
 		RemembersSince time.Time `json:"remembers_since"`
 	}
 	path := "/values?" + url.Values{"key": keys}.Encode()
-	if failure := c.sendForJSON(listCtx, request{method: http.MethodGet, path: path}, &members); failure != nil {
+	var pages entryPages
+	if failure := c.sendForJSON(listCtx, request{method: http.MethodGet, path: path, readBody: pages.readBody}, &members); failure != nil {
 		return Listing{}, failure
 	}
-	listing := Listing{make(map[string]Value, len(members.Values)), members.Current, members.RemembersSince}
+	pages = append(pages, members.Values)
+	listing := Listing{make(map[string]Value, pages.count()), members.Current, members.RemembersSince}
 	var large []entry
-	for _, e := range members.Values {
-		if e.Object == "" {
-			listing.Values[e.Key] = e.inlineValue()
-		} else {
-			large = append(large, e)
+	for _, page := range pages {
+		for _, e := range page {
+			if e.Object == "" {
+				listing.Values[e.Key] = e.inlineValue()
+			} else {
+				large = append(large, e)
+			}
 		}
 	}
 	for batch := range batches(large) {

@@ -279,3 +279,12 @@ def test_a_watch_drops_lost_keys_only_once_it_is_synced_again(world, language):
     sidecar.write("POST", "/values?complete=revoked/*", {"revoked/2": 2})
     until_watched(app, {"revoked/2": 2})
     assert ("revoked/1", False) in app.changes
+
+
+@pytest.mark.parametrize("items", [[], [{"key": "a"}] * 300], ids=["text", "like entries"])
+def test_go_cuts_a_long_list_only_between_its_entries(world, sidecar, name, items):
+    values = {f"{name}/{number}": [f"{number:04}" * 150, *items] for number in range(150)}
+    app = world.app("go", sidecar)
+    for key, value in values.items():
+        app.call("set", key=key, data=value)
+    assert data(app.call("list", keys=[f"{name}/*"], timeout=DEADLINE)) == values

@@ -22,11 +22,8 @@ def commonjs(world):
 
 def test_a_commonjs_project_compiles_with_tsc_and_runs(world, sidecar, commonjs):
     run(world, sidecar, [MODULES / "typescript/bin/tsc"])
-    # Newer versions of Node.js could also require an ES module.
-    flags = ["--no-experimental-require-module"]
-    if subprocess.run(["node", *flags, "--eval="], capture_output=True).returncode:
-        flags = []
-    assert "the price is 4" in run(world, sidecar, ["node", *flags, "dist/main.js"])
+    # Without the option, Node.js could also require the ES module.
+    assert "the price is 4" in run(world, sidecar, ["node", "--no-experimental-require-module", "dist/main.js"])
 
 
 def test_jest_runs_its_tests_and_ends(world, sidecar, commonjs):

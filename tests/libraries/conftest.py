@@ -45,7 +45,7 @@ def applies_to_rust(item):
 
 
 def pytest_configure(config):
-    config.addinivalue_line("markers", "slow: the tier sdk leaves it out, and has a quicker test of its kind of fault")
+    config.addinivalue_line("markers", "slow: only the whole suite runs it, and not the tier sdk")
 
 
 def pytest_collection_modifyitems(items):

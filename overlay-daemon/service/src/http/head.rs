@@ -61,6 +61,8 @@ impl<'a> Socket<'a> {
             self.held = Some(StatusCode::SERVICE_UNAVAILABLE);
             return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
         }
+        // A request that fits the budget may wait for long without another read, and must not keep a spare meanwhile.
+        self.stream.account.return_spares();
         Poll::Ready(Ok(()))
     }
 }
@@ -148,13 +150,32 @@ mod tests {
     use crate::budget::Budget;
     use crate::http::pool::{HYPER_BUFFER_BYTES, Pool};
 
-    #[tokio::test]
-    async fn a_head_in_parts_counts_the_doubled_buffer() {
+    async fn connect() -> (Arc<Pool>, MeteredStream, TcpStream) {
         let pool = Pool::new(Arc::new(Budget::fixed(ByteCounter::default(), 4 << 20, ())), false);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
-        let mut stream = MeteredStream::new(stream, pool.open_account().unwrap(), true);
+        let stream = MeteredStream::new(stream, pool.open_account().unwrap(), true);
+        (pool, stream, client)
+    }
+
+    /// hyper reads nothing more while a route leaves the body waiting.
+    #[tokio::test]
+    async fn a_request_that_fits_has_returned_its_spare_when_its_head_is_read() {
+        let (pool, mut stream, mut client) = connect().await;
+        let others = pool.budget.count(8 << 20);
+        stream.account.borrow_buffers().await;
+        assert!(stream.account.has_spare_buffers());
+        drop(others);
+
+        client.write_all(b"G").await.unwrap();
+        Socket::new(&mut stream, Bytes::new(), &Progress::default()).read_u8().await.unwrap();
+        assert!(!stream.account.has_spare_buffers());
+    }
+
+    #[tokio::test]
+    async fn a_head_in_parts_counts_the_doubled_buffer() {
+        let (pool, mut stream, mut client) = connect().await;
         stream.account.borrow_buffers().await;
         let before = pool.budget.counter().total();
 

@@ -218,8 +218,6 @@ impl Account {
         self.has_request = true;
         self.unfinished_head.set(0);
         self.count();
-        // A request that fits the budget may wait for long, and must not keep a spare from others meanwhile.
-        self.return_spares();
     }
 
     pub(super) fn has_large_buffers(&self) -> bool {
@@ -332,17 +330,6 @@ mod tests {
         drop(others);
         accounts[1].return_spares();
         assert_eq!(pool.spare_buffers.available_permits(), 1);
-    }
-
-    #[test]
-    fn a_request_that_fits_keeps_no_spare_while_it_waits() {
-        let pool = pool();
-        let mut account = pool.open_account().unwrap();
-        let others = pool.budget.count(2 * LIMIT as usize);
-        assert!(is_served_at_once(&mut account));
-        drop(others);
-        account.handle_request();
-        assert_eq!(pool.spare_buffers.available_permits(), SPARES);
     }
 
     #[test]

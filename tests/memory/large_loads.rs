@@ -5,7 +5,7 @@ use bytes::Bytes;
 use memchr::memmem;
 use serde_json::Value;
 
-use crate::bodies::{Events, Tally};
+use crate::bodies::Events;
 use crate::exchange::{Exchange, ensure_admitted};
 use crate::programs::Sidecar;
 use crate::sidecar::{DEFAULT_LIMIT, SMALL_LIMIT, run};
@@ -34,8 +34,9 @@ fn subscribers_that_replay_large_messages_are_served_in_turn() -> Result<()> {
 
         pace::promptly_until("their messages", &mut crowd, |it| it.body.tally.messages >= MESSAGES || it.has_ended())?;
         crowd.retain(Exchange::is_admitted);
-        // The mesh has not run for an hour, so each subscription begins with a gap.
-        let wrong = crowd.iter().map(|it| it.body.tally).find(|tally| *tally != Tally { messages: MESSAGES, gaps: 1 });
+        // The mesh has not run for an hour, so each subscription begins with a gap. That comes again if its replay has
+        // to give way before it has counts.
+        let wrong = crowd.iter().map(|it| it.body.tally).find(|tally| tally.messages != MESSAGES || tally.gaps == 0);
         ensure!(wrong.is_none(), "of {MESSAGES} messages, a subscriber got {wrong:?}");
         Ok(())
     })

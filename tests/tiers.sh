@@ -253,7 +253,7 @@ tier_benchmark_lints() {
 
 tier library on-demand,release "overlay-client against that of the previous release (cargo-semver-checks)"
 tier_library() {
-    need_rust && need git && need_python && need_cargo_program cargo-semver-checks 0.51.0 || return
+    need_rust && need git && need_python && need_cargo_program cargo-semver-checks 0.52.0 || return
     check "overlay-client" tests/tools/releases/library "$previous_release"
 }
 

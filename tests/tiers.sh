@@ -236,6 +236,8 @@ tier_sdk_frameworks() {
 tier postgresql on-demand "caches in four languages follow a real PostgreSQL, while its relay, the database and the mesh fail"
 tier_postgresql() {
     need_languages && need pg_createcluster:postgresql && PATH=$PATH:/usr/sbin need pgbouncer && need_programs || return
+    # As root, the tests run PostgreSQL as another user, whose folder is below this one.
+    chmod a+x "$work"
     check "the relay" libraries postgresql --numprocesses 2
 }
 

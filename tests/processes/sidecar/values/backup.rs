@@ -37,7 +37,9 @@ impl Application {
     fn lose_everything(&self) -> Result<()> {
         wait::until_true("the end of a value", || Ok(self.answer("GET", "/values/revoked/brief", "")?.0 == 404))?;
         self.mesh.restart_daemon(&self.daemons[0], Signal::KILL)?;
-        wait::until_text("source", || Ok(self.answer("GET", "/values/revoked/none", "")?.1))?;
+        // Until the sidecar's copy has reconnected, it serves the old value as stale. An absent key would prove nothing,
+        // since it is unknown in the outage too.
+        wait::until_text("source", || Ok(self.answer("GET", "/values/revoked/default", "")?.1))?;
         wait::until_true("a write", || Ok(self.answer("PUT", "/values/flags/ready", "1")?.0 == 200))
     }
 }

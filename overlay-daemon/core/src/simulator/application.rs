@@ -139,6 +139,11 @@ impl Application {
         }
     }
 
+    /// Whether the wall clock of its process was set ahead at `since` or later.
+    pub(super) fn was_clock_set_ahead(&self, since: u64) -> bool {
+        set_ahead_ms(&self.clock_jumps, since) > 0
+    }
+
     /// The wall clock of its process is set. A sidecar may resume at a position that is only a time at any moment.
     pub(super) fn handle_jump(&mut self, jump: Jump) {
         self.clock_jumps.push(jump);

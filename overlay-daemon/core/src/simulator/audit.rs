@@ -5,6 +5,8 @@
 //! - Once the links have recovered and at most one daemon is away, it must be current.
 //! - In a settled mesh, its position must be short, and the applications of a sidecar must share one feed.
 
+use overlay_protocol::counts::Cause;
+
 use super::application::{Application, checked_text};
 use super::connectivity::Connectivity;
 use super::ground_truth::{CURRENT_MS, GroundTruth, Message, RECOVERY_MS};
@@ -59,7 +61,11 @@ impl Audit<'_> {
             }
             let takes_turns = subscriber.takes_turns(index, now.saturating_sub(CATCH_UP_MS));
             let has_caught_up = application.reads_since() + CATCH_UP_MS <= now && !takes_turns;
-            if has_caught_up && !may_lack_sessions && self.connectivity.must_be_current(&connection.addresses, now) {
+            // To a process, such a jump looks like a sleep of its machine. The daemon's next frame must end the doubt.
+            let is_behind = application.cause() == Some(Cause::Behind);
+            let may_have_slept = is_behind && application.was_clock_set_ahead(connection.received_at);
+            let can_be_current = has_caught_up && !may_lack_sessions && !may_have_slept;
+            if can_be_current && self.connectivity.must_be_current(&connection.addresses, now) {
                 assert!(is_current, "{now}: {name} at daemon {daemon:?} is not current: {:?}", application.doubt);
                 self.truth.coverage.current += 1;
                 if self.connectivity.is_settled(now) {

@@ -320,6 +320,18 @@ mod tests {
     }
 
     #[test]
+    fn a_wall_clock_that_jumps_ahead_causes_a_doubt_until_the_feed_renews_its_deadline() {
+        let (mut buffer, _reader) = waiting_reader();
+        let later = Time { unix_ms: TIME.unix_ms + 3_600_000, ..TIME };
+        for (renewed_at, cause) in [(TIME, Some(Cause::Behind)), (later, None)] {
+            buffer.set_current_until(renewed_at.unix_ms + 5_000, renewed_at);
+            buffer.advance(None, after(0), None, renewed_at);
+            buffer.expire(later);
+            assert_eq!(buffer.events.doubt().map(|doubt| doubt.cause), cause);
+        }
+    }
+
+    #[test]
     fn a_feed_is_not_joined_by_time_after_the_clock_was_set() {
         let buffer = Buffer::new(&Start::Since(0), DOUBT, 1_024, &ByteCounter::default(), TIME);
         for (elapsed_ms, may_join) in [(60_000, true), (1_000, false)] {

@@ -27,6 +27,7 @@ pub(super) struct Bounds {
     pub(super) recovery_ms: u64,
     pub(super) steady_ms: u64,
     pub(super) large_ms: u64,
+    pub(super) value_ms: u64,
     pub(super) stall_ms: u64,
     pub(super) unready: usize,
 }
@@ -44,6 +45,7 @@ impl Bounds {
         recovery_ms: 20_000,
         steady_ms: DEFAULT_TIMEOUT_MS,
         large_ms: DEFAULT_TIMEOUT_MS,
+        value_ms: DEFAULT_TIMEOUT_MS,
         stall_ms: 3 * DEFAULT_TIMEOUT_MS,
         unready: usize::MAX,
     };
@@ -68,7 +70,7 @@ impl Bounds {
             ("recovery", figures.recovery_ms <= self.recovery_ms),
             ("steady", figures.steady_ms <= self.steady_ms),
             ("large", figures.large_ms <= self.large_ms),
-            ("value", figures.value_ms <= DEFAULT_TIMEOUT_MS),
+            ("value", figures.value_ms <= self.value_ms),
             ("stall", figures.stall_ms <= self.stall_ms),
             ("unready", figures.unready <= self.unready),
         ];

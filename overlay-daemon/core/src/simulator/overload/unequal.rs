@@ -13,6 +13,8 @@ use crate::simulator::world::At;
 
 /// How long slow links may need for what the mesh has accepted. The history lasts 120 s.
 const MAX_DRAIN_MS: u64 = 90_000;
+/// A daemon lags once it has lacked a message for so long (`docs/full-links.md`).
+const LAG_MS: u64 = 2_000;
 const SLOW: Bounds =
     Bounds { recovery_ms: MAX_DRAIN_MS, stall_ms: MAX_DRAIN_MS, steady_lag_ms: 10_000, ..Bounds::OVERLOAD };
 
@@ -96,6 +98,22 @@ fn draw_mesh(random: &mut Random) -> Mesh {
     mesh
 }
 
+/// How many slow links a message must cross from `origin` to the daemon that is furthest from it.
+fn most_slow_hops(scene: &Scene, origin: Host, slow: &[Host]) -> usize {
+    let plan = &scene.world.plan;
+    let mut hops = vec![plan.len(); plan.len()];
+    hops[origin] = 0;
+    for _ in 0..plan.len() {
+        for (daemon, peers) in plan.iter().enumerate() {
+            for &peer in peers {
+                let is_slow = slow.contains(&daemon) || slow.contains(&peer);
+                hops[peer] = hops[peer].min(hops[daemon] + usize::from(is_slow));
+            }
+        }
+    }
+    hops.into_iter().max().unwrap()
+}
+
 fn run(seed: u64) -> Figures {
     let mut root = Random::new(seed);
     let random = root.stream("unequal");
@@ -112,13 +130,15 @@ fn run(seed: u64) -> Figures {
     let mut scene = Scene::new(name, Random::new(seed), mesh);
     scene.slow_down(slow, mbit * MBIT);
     scene.add_quiet(random.pick(fast));
+    let slow_hops = floods.iter().map(|origin| most_slow_hops(&scene, *origin, slow)).max().unwrap();
     scene.add_greedy(floods, sizes);
     scene.measure(random.within(0..10_000));
     if mesh.has_zones {
         scene.lose(&lost);
     }
     scene.add_large(random.pick(fast));
-    scene.add_values(random.pick(fast));
+    let writing_daemon = random.pick(fast);
+    scene.add_values(writing_daemon);
     scene.measure(30_000);
     if mesh.has_zones {
         scene.world.heal();
@@ -126,12 +146,23 @@ fn run(seed: u64) -> Figures {
     scene.measure(30_000);
     // If only slow peers can confirm, a small message waits behind the first windows, which are not measured yet.
     let steady_ms = DEFAULT_TIMEOUT_MS + mesh.log_bytes.unwrap() / 4 / (mbit * MBIT);
+    let mut bounds = Bounds::drawn(mesh);
+    // Those windows can also make their daemon shed writes, and then its values wait as long.
+    let has_fast_peer = scene.world.plan[writing_daemon].iter().any(|peer| fast.contains(peer));
+    if !has_fast_peer {
+        bounds.value_ms = steady_ms;
+    }
+    // Such messages may cross a chain of slow daemons one at a time.
+    let causes_lag = sizes.iter().any(|size| *size as u64 / (mbit * MBIT) > LAG_MS);
+    if causes_lag {
+        bounds.useful_percent = bounds.useful_percent.min(100.0 / slow_hops as f64);
+    }
     scene.judge(Bounds {
         recovery_ms: MAX_DRAIN_MS,
         stall_ms: MAX_DRAIN_MS,
         large_ms: MAX_DRAIN_MS,
         steady_ms,
-        ..Bounds::drawn(mesh)
+        ..bounds
     })
 }
 

@@ -1,5 +1,6 @@
 """The addresses, certificates and answers that a proxy in front of the sidecar can bring."""
 
+import json
 import socket
 import threading
 
@@ -10,17 +11,21 @@ from mesh import DEADLINE, until
 
 @pytest.fixture
 def server(world):
-    """Returns a function that serves one connection with these answers. It returns the port and the requests."""
+    """Returns a function that serves one connection with these answers, and a second one with those of `then`.
 
-    def serve(*answers):
+    That function returns the port and the requests.
+    """
+
+    def serve(*answers, then=()):
         listener = world.stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         requests = []
 
         def run():
-            with listener.accept()[0] as connection:
-                for answer in answers:
-                    requests.append(connection.recv(1 << 16).decode())
-                    connection.sendall(answer.encode())
+            for of_connection in filter(None, [answers, then]):
+                with listener.accept()[0] as connection:
+                    for answer in of_connection:
+                        requests.append(connection.recv(1 << 16).decode())
+                        connection.sendall(answer.encode())
 
         threading.Thread(target=run, daemon=True).start()
         return listener.getsockname()[1], requests
@@ -51,6 +56,20 @@ def test_a_broken_answer_is_no_value(app, server, answer):
     port, _ = server(answer)
     app.call("connect", url=f"http://127.0.0.1:{port}")
     assert "no answer from the sidecar" in app.failure("get", key="a", timeout=1).detail
+
+
+def list_answer(keys):
+    values = [{"key": key, "version": "1", "content_type": "text/plain", "data": "x" * 1_000} for key in keys]
+    listing = {"complete": True, "current": True, "remembers_since": "2026-03-02T08:00:00Z", "values": values}
+    body = json.dumps(listing, separators=(",", ":"))
+    return f"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n{body}"
+
+
+def test_a_repeated_list_keeps_no_key_of_the_answer_that_was_cut_off(app, server):
+    cut_off = list_answer(f"deleted/{number}" for number in range(200))[:-1]
+    port, _ = server(cut_off, then=[list_answer(["kept"])])
+    app.call("connect", url=f"http://127.0.0.1:{port}")
+    assert list(app.call("list", keys=["*"], timeout=DEADLINE)["values"]) == ["kept"]
 
 
 def test_a_timeout_does_not_complete_an_answer_without_a_length(app, server):

@@ -8,8 +8,8 @@
 //! | --- | --- |
 //! | The sum is above 3/4 of the limit. | Buffers that only make it faster stop growing: see [`Budget::buffer_allowance`] and [`Budget::is_congested`]. |
 //! | The sum is near the limit. | New work is refused, in the order of its [`Priority`]. Some work first evicts caches, if that makes it fit. |
-//! | The count has an [excess](Budget::excess). | Admitted work has grown, or the limit was lowered. Caches are evicted, and connections whose clients don't read are closed. |
-//! | The sum exceeds the limit by more than a step. | The kernel is about to kill the process, so [large steps wait](Budget::await_allocator). |
+//! | The sum is above the limit. | [Large steps wait](Budget::await_allocator) until the allocator has returned its free memory. |
+//! | The count alone is above the limit. | Admitted work has grown, or the limit was lowered. Caches are evicted, and connections whose clients don't read are closed. |
 
 mod cgroup;
 mod gauge;
@@ -21,8 +21,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-pub use gauge::{Allocator, STEP_BYTES};
-use gauge::{Count, Gauge, SPARE_BYTES, budget_in};
+pub use gauge::Allocator;
+use gauge::{Count, Gauge, budget_in};
 use overlay_sync::{ByteCounter, CountedBytes};
 pub(crate) use stalls::Stall;
 use stalls::Stalls;
@@ -31,6 +31,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::stderr::print_line;
 
+/// The spare connections need no admission. With their requests, they take up to 2.2 MiB.
+const MIN_HEADROOM_BYTES: u64 = 2_304 << 10;
 /// So many connections whose clients don't read may always have full buffers.
 const FEW_STALLS: usize = 16;
 /// What closing a stalled connection is expected to free.
@@ -45,14 +47,12 @@ const RETURN_INTERVAL: Duration = Duration::from_millis(25);
 const NO_LIMIT: u64 = u64::MAX;
 
 /// Which new work is refused first. What lasts leaves room for what soon ends, so that a process which is full of
-/// subscribers still takes their messages. All new work leaves room for open responses.
+/// subscribers still takes their messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Priority {
     /// Work that holds its memory for as long as its client likes.
     Lasting,
-    /// A large request, which may have to wait.
-    Upload,
-    /// A small request, or the next step of work that was admitted.
+    /// A connection, a request, or the next step of work that was admitted.
     Brief,
 }
 
@@ -60,12 +60,17 @@ impl Priority {
     /// Up to which sum such work is admitted.
     #[must_use]
     pub fn threshold(self, limit: u64) -> u64 {
-        match self {
-            Self::Lasting => limit - limit / 16,
-            Self::Upload => limit - limit / 32,
-            Self::Brief => limit - limit / 64,
-        }
+        let for_brief_work = match self {
+            Self::Lasting => limit / 32,
+            Self::Brief => 0,
+        };
+        limit - headroom(limit) - for_brief_work
     }
+}
+
+/// What admission leaves to open responses and to the spare connections. A tiny budget can't afford all of it.
+fn headroom(limit: u64) -> u64 {
+    (limit / 32).max(MIN_HEADROOM_BYTES).min(limit / 8)
 }
 
 /// What a process keeps although no open work needs it. A budget calls these methods from its own, so a cache must not use
@@ -298,21 +303,16 @@ impl Budget {
         }
     }
 
-    /// By how many bytes the count exceeds the limit and the part of the margin that no step needs. Under Linux, new work
-    /// never causes that, even on the spare connections. It calls no cache, so a locked cache may ask.
+    /// By how many bytes the count exceeds the limit. It calls no cache, so a locked cache may ask.
     #[must_use]
     pub fn excess(&self) -> u64 {
-        let Some(limit) = self.limit() else { return 0 };
-        let free_margin = (limit / 32).max(SPARE_BYTES);
-        self.counted().saturating_sub(limit + free_margin)
+        self.limit().map_or(0, |limit| self.counted().saturating_sub(limit))
     }
 
-    /// Whether uncounted memory takes the sum beyond the limit by more than a step.
+    /// Whether the sum is above the limit, and a part of it may be free memory that the allocator still holds.
     fn lacks_room_for_step(&self) -> bool {
         self.refresh();
-        let Some(limit) = self.limit() else { return false };
-        let step_room = (STEP_BYTES as u64).min(limit / 8).max(limit / 32);
-        self.uncounted() > 0 && self.counter.total() > limit + step_room
+        self.uncounted() > 0 && self.limit().is_some_and(|limit| self.counter.total() > limit)
     }
 
     /// By how many bytes the buffers that only make the process faster may grow. If it is negative, they should shrink.

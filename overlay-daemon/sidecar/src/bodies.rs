@@ -62,7 +62,7 @@ pub(super) async fn read(budget: &Budget, request: Request, too_large: &str) -> 
         return collect(request, too_large).await;
     }
     memory::check_capacity(budget, max_bytes)?;
-    let counted = memory::admit(budget, Priority::Upload, max_bytes)?;
+    let counted = memory::admit(budget, Priority::Brief, max_bytes)?;
     // Collecting the parts would hold the body twice.
     let mut body = Vec::with_capacity(max_bytes);
     append(request, &mut body, max_bytes, too_large, |_| Ok(())).await?;
@@ -104,7 +104,7 @@ async fn read_parts(
         counted_bytes += bytes;
         if counted_bytes > SMALL_BODY_BYTES {
             memory::check_capacity(budget, counted_bytes)?;
-            memory::check(budget, Priority::Upload, bytes)?;
+            memory::check(budget, Priority::Brief, bytes)?;
         }
         counted.set(counted_bytes);
         Ok(())

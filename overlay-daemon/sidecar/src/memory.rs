@@ -20,13 +20,16 @@ use axum::body::{Bytes, HttpBody};
 use axum::extract::Request;
 use axum::http::StatusCode;
 pub(super) use overlay_client::SESSION_BYTES;
-use overlay_service::budget::{Budget, Priority, STEP_BYTES};
+use overlay_service::budget::{Budget, Priority};
 use overlay_service::http::{RECEIVE_BUFFER_BYTES, SERVED_BYTES, SPARES};
 use overlay_sync::{ByteCounter, CountedBytes};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::problem::Problem;
 
+/// What a step may take without asking the budget. A step parses or renders one head, message or value, and never waits. The
+/// process has one thread, and so takes one step at a time.
+pub(super) const STEP_BYTES: usize = 13 << 18;
 /// What the handler of a request takes.
 const REQUEST_BYTES: usize = 4 << 10;
 /// What an upload takes besides its body, at most: the request, its connection with its buffers, and a session.
@@ -73,15 +76,16 @@ pub(super) fn admit(budget: &Budget, priority: Priority, bytes: usize) -> Result
 /// Refuses an upload with 413 if it needs more `bytes` than even an empty budget has.
 pub(super) fn check_capacity(budget: &Budget, bytes: usize) -> Result<(), Problem> {
     let bytes = bytes + UPLOAD_OVERHEAD_BYTES;
-    let Some(limit) = budget.limit().filter(|limit| bytes as u64 > Priority::Upload.threshold(*limit)) else {
+    let capacity = budget.limit().map_or(u64::MAX, |limit| Priority::Brief.threshold(limit));
+    if bytes as u64 <= capacity {
         return Ok(());
-    };
+    }
     budget.count_refusal();
     let detail = format!(
-        "this request needs at least {} MiB, and the sidecar's memory budget is {} MiB: split it into smaller \
-         ones, or raise {SETTING}",
+        "this request needs at least {} MiB, and the sidecar's memory budget has room for {} MiB: split it into \
+         smaller ones, or raise {SETTING}",
         bytes.div_ceil(1 << 20),
-        limit >> 20
+        capacity >> 20
     );
     Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail))
 }
@@ -90,7 +94,7 @@ pub(super) fn check_capacity(budget: &Budget, bytes: usize) -> Result<(), Proble
 pub(super) fn check_step(budget: &Budget, bytes: usize) -> Result<(), Problem> {
     let Some(bytes @ 1..) = bytes.checked_sub(STEP_BYTES) else { return Ok(()) };
     check_capacity(budget, bytes)?;
-    evict_and_admit(budget, Priority::Upload, bytes).map(drop)
+    evict_and_admit(budget, Priority::Brief, bytes).map(drop)
 }
 
 /// Admits requests. A few small ones always pass, or work that has outgrown its admission would stop all publishing.
@@ -108,7 +112,7 @@ pub(super) struct AdmittedRequest<'a> {
     _memory: CountedBytes,
     _upload: Option<CountedBytes>,
     _receive_buffer: Option<CountedBytes>,
-    /// A request beyond the budget has a permit.
+    /// A request that doesn't fit has a permit.
     _reserved: Option<SemaphorePermit<'a>>,
 }
 
@@ -124,15 +128,10 @@ impl Requests {
         let small_body_bytes = body_bytes.filter(|bytes| *bytes <= SMALL_BODY_BYTES);
         let is_small = small_body_bytes.is_some();
         let bytes = REQUEST_BYTES + small_body_bytes.unwrap_or(WAITING_BODY_BYTES);
-        let fits = if is_small {
-            budget.fits(Priority::Brief, bytes)
-        } else {
-            // Uploads that wait leave room for the bodies of those whose turn has come, and for open responses.
-            let headroom = usize::try_from(self.uploads.total() / 2).unwrap_or(0);
-            budget.fits(Priority::Upload, bytes + headroom)
-        };
+        // Uploads that wait leave room for the bodies of those whose turn has come, and for open responses.
+        let headroom = if is_small { 0 } else { usize::try_from(self.uploads.total() / 2).unwrap_or(0) };
         let mut reserved = None;
-        if !fits {
+        if !budget.fits(Priority::Brief, bytes + headroom) {
             let permit = match body_bytes {
                 Some(..=SMALL_BODY_BYTES) => self.reserved.try_acquire().ok(),
                 // Some HTTP clients give no length even for a tiny message, so such a request may be a reserved one too.
@@ -196,7 +195,7 @@ mod tests {
         let upload =
             || Some((requests.admit(&Request::new(vec![0_u8; 200_000].into())).ok()?, budget.count(SERVED_BYTES)));
         let _waiting: Vec<_> = std::iter::from_fn(upload).collect();
-        assert_eq!(budget.counter().total() >> 20, 20);
+        assert_eq!(budget.counter().total() >> 20, 19);
     }
 
     #[test]
@@ -204,10 +203,13 @@ mod tests {
         let budget = Arc::new(Budget::fixed(ByteCounter::default(), 32 << 20, ()));
         let requests = Requests::new(Arc::clone(&budget));
         let _request = requests.admit(&Request::new(vec![0_u8; 1 << 20].into())).unwrap();
-        for kib in 29 << 10..32 << 10 {
-            let answer = check_capacity(&budget, kib << 10).and_then(|()| check(&budget, Priority::Upload, kib << 10));
-            assert!(answer.is_ok() || answer.is_err_and(|problem| problem.status() == 413), "for {kib} KiB");
-        }
+        let status = |kib: usize| {
+            let answer = check_capacity(&budget, kib << 10).and_then(|()| check(&budget, Priority::Brief, kib << 10));
+            answer.map_or_else(|problem| problem.status().as_u16(), |()| 200)
+        };
+        let mut statuses: Vec<_> = (28 << 10..32 << 10).map(status).collect();
+        statuses.dedup();
+        assert_eq!(statuses, [200, 413]);
     }
 
     #[test]

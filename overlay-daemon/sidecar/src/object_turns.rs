@@ -98,12 +98,12 @@ impl Turns {
 
     /// Gives a request the turn that it has waited for, if its session fits into the budget.
     pub(super) fn admit(&self, permit: OwnedSemaphorePermit) -> Result<Turn, Problem> {
-        Ok(Turn { _permit: permit, memory: memory::admit(&self.budget, Priority::Upload, SESSION_BYTES)? })
+        Ok(Turn { _permit: permit, memory: memory::admit(&self.budget, Priority::Brief, SESSION_BYTES)? })
     }
 
     /// Lets a request transfer an object of `size` bytes, if that fits into the budget.
     pub(super) fn admit_transfer(&self, turn: &mut Turn, size: Option<u64>) -> Result<(), Problem> {
-        memory::check(&self.budget, Priority::Upload, window_bytes(size))?;
+        memory::check(&self.budget, Priority::Brief, window_bytes(size))?;
         turn.memory.set(transfer_bytes(size));
         Ok(())
     }

@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The buffer of most sessions.
 pub(crate) const SMALL_BYTES: usize = 512 << 10;
-/// A large buffer has a sixteenth of the budget less 1 MiB, and at most this size.
+/// A large buffer has a fifteenth of the budget less 1 MiB, and at most this size.
 pub(crate) const MAX_LARGE_BYTES: usize = 6 << 20;
 
 /// Lends buffers to the sessions of one kind.
@@ -62,7 +62,7 @@ impl ReceiveBuffers {
     /// A buffer that is not counted yet. It is larger than [`SMALL_BYTES`] only if memory is plentiful.
     pub(crate) fn choose(&self) -> ReceiveBuffer {
         let budget = &self.budget;
-        let share = usize::try_from(budget.limit().unwrap_or(0) / 16).unwrap_or(usize::MAX);
+        let share = usize::try_from(budget.limit().unwrap_or(0) / 15).unwrap_or(usize::MAX);
         let large_bytes = share.saturating_sub(1 << 20).clamp(SMALL_BYTES, MAX_LARGE_BYTES);
         let may_grow = budget.buffer_allowance() >= large_bytes.cast_signed();
         let large = if may_grow { Arc::clone(&self.large).try_acquire_owned().ok() } else { None };
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     fn buffers(max_tuned_bytes: usize) -> ReceiveBuffers {
-        let budget = Arc::new(Budget::fixed(ByteCounter::default(), 116 << 20, ()));
+        let budget = Arc::new(Budget::fixed(ByteCounter::default(), 111 << 20, ()));
         ReceiveBuffers { max_tuned_bytes: Some(max_tuned_bytes), ..ReceiveBuffers::new(budget, 2) }
     }
 
@@ -102,7 +102,7 @@ mod tests {
         let lent = [(); 3].map(|()| buffers.lend());
         assert_eq!(lent.each_ref().map(|it| it.size), [MAX_LARGE_BYTES, MAX_LARGE_BYTES, SMALL_BYTES].map(Some));
         drop(lent);
-        let _others = buffers.budget.count(82 << 20);
+        let _others = buffers.budget.count(78 << 20);
         assert_eq!(buffers.lend().size, Some(SMALL_BYTES));
     }
 }

@@ -60,7 +60,7 @@ fn count_subscriptions(world: &World, pod: &str, own_mib: u32) -> Result<u32> {
 pub(crate) fn a_sidecar_follows_a_resize_in_both_directions(world: &World) -> Result<()> {
     let limited = json!({ "requests": { "memory": "20Mi" }, "limits": { "memory": "200Mi" } });
     start_pod(world, "resized", limited, Value::Null)?;
-    for (limit, budget, expected) in [("24Mi", "16 MiB", 300..900), ("64Mi", "55 MiB", 1_500..2_800)] {
+    for (limit, budget, expected) in [("24Mi", "17 MiB", 300..900), ("64Mi", "53 MiB", 1_500..2_800)] {
         resize(world, "resized", "initContainer", SIDECAR, limit)?;
         let accepted = count_subscriptions(world, "resized", 0)?;
         ensure!(expected.contains(&accepted), "with {limit}, the sidecar has accepted {accepted} subscriptions");

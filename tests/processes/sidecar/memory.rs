@@ -59,7 +59,7 @@ fn exhaust(target: &Target, request: &str, headers: &str, status: u16, at_most: 
         if answer != status {
             let mut text = String::new();
             stream.read_to_string(&mut text)?;
-            let names_the_cause = text.contains("memory budget of 11 MiB is used up");
+            let names_the_cause = text.contains("memory budget of 12 MiB is used up");
             ensure!(answer == 503 && names_the_cause && text.contains("retry-after: 1"), "{answer}{text}");
             return Ok(admitted);
         }
@@ -116,7 +116,7 @@ fn a_full_budget_evicts_copies_and_refuses_subscriptions_while_the_others_go_on(
     ensure!(subscriptions.len() > 300, "only {} subscriptions fit", subscriptions.len());
     assert_eq!(metric(&target, "copy_bytes")?, 0.0);
     assert_eq!(metric(&target, "memory_refusals_total")?, 1.0);
-    assert_eq!(metric(&target, "memory_budget_bytes")? as u64 >> 20, 11);
+    assert_eq!(metric(&target, "memory_budget_bytes")? as u64 >> 20, 12);
 
     assert_eq!(target.sidecar.send("GET", "/healthz", "", &[])?.status(), 200);
     assert_eq!(
@@ -200,13 +200,13 @@ fn subscribers_that_hold_more_than_the_budget_are_disconnected_and_one_that_read
 #[ignore = "needs the right to create namespaces: tests/run processes"]
 fn the_budget_follows_the_limit_in_both_directions() -> Result<()> {
     let target = start(VERSION_2, 128)?;
-    for (limit, budget_mib) in [("14680064", 8), ("83886080", 71), ("max", 0)] {
+    for (limit, budget_mib) in [("20971520", 14), ("83886080", 68), ("max", 0)] {
         write_cgroup(&target, VERSION_2, limit)?;
         wait::until_true("the new budget", || {
             Ok(metric(&target, "memory_budget_bytes")? == f64::from(budget_mib << 20))
         })?;
     }
-    wait::until_text("the memory budget is 71 MiB, for a limit of 80 MiB", || Ok(target.sidecar.process.log()))
+    wait::until_text("the memory budget is 68 MiB, for a limit of 80 MiB", || Ok(target.sidecar.process.log()))
 }
 
 #[test]

@@ -13,13 +13,6 @@ use super::cgroup::{Cgroup, KernelMemory, read_if_present};
 
 /// What the process takes without any client, and some slack of its allocator.
 const PROCESS_BYTES: u64 = 4 << 20;
-/// What a step may take without asking the budget. A step parses or renders one head, message or value, and never waits. The
-/// process has one thread, and so takes one step at a time.
-pub const STEP_BYTES: usize = 13 << 18;
-/// What the spare connections with their requests take beyond the budget. They begin 1/64 below it, where admission ends.
-pub(super) const SPARE_BYTES: u64 = 5 << 18;
-/// A limit below 32 MiB leaves less.
-const MIN_MARGIN_BYTES: u64 = STEP_BYTES as u64 + SPARE_BYTES;
 /// How long a limit that was read is believed.
 const LIMIT_INTERVAL: Duration = Duration::from_millis(250);
 /// The next measurement is due before memory that grows this fast could use up the budget.
@@ -40,9 +33,9 @@ pub enum Allocator {
     },
 }
 
-/// The budget of a process with this memory limit. The margin above it is for what no budget may refuse.
+/// The budget of a process with this memory limit. The margin is for what no budget may refuse.
 pub(super) fn budget_in(memory_limit: u64) -> u64 {
-    let margin = (memory_limit / 16).max(MIN_MARGIN_BYTES.min(memory_limit / 7));
+    let margin = memory_limit / 10;
     (memory_limit - margin).saturating_sub(PROCESS_BYTES).max(memory_limit / 2)
 }
 
@@ -183,7 +176,7 @@ mod tests {
 
     #[test]
     fn the_budget_leaves_room_for_the_process() {
-        assert_eq!([4, 32, 128, 1_024].map(|mib| budget_in(mib << 20) >> 20), [2, 23, 116, 956]);
+        assert_eq!([4, 32, 128, 1_024].map(|mib| budget_in(mib << 20) >> 20), [2, 24, 111, 917]);
     }
 
     #[test]

@@ -26,13 +26,19 @@ impl Caches for Cache {
 
 #[test]
 fn lasting_work_is_refused_first_and_brief_work_last() {
-    for (used, expected) in [(29, [true; 3]), (30, [false, true, true]), (31, [false, false, true]), (32, [false; 3])] {
+    for (used, expected) in [(28, [true, true]), (29, [false, true]), (30, [false, false])] {
         let budget = budget();
         let _used = budget.count(used * MIB);
-        let priorities = [Priority::Lasting, Priority::Upload, Priority::Brief];
+        let priorities = [Priority::Lasting, Priority::Brief];
         assert_eq!(priorities.map(|priority| budget.evict_and_admit(priority, MIB / 4).is_some()), expected);
         assert_eq!(budget.refusals(), expected.iter().map(|is_admitted| u64::from(!is_admitted)).sum::<u64>());
     }
+}
+
+#[test]
+fn admission_leaves_room_for_the_spares_and_most_of_a_tiny_budget() {
+    let headroom_kib = |mib: u64| ((mib << 20) - Priority::Brief.threshold(mib << 20)) >> 10;
+    assert_eq!([4, 18, 24, 128].map(headroom_kib), [512, 2_304, 2_304, 4_096]);
 }
 
 #[test]
@@ -40,12 +46,12 @@ fn caches_are_evicted_only_as_far_as_that_makes_work_fit() {
     let counter = ByteCounter::default();
     let cache = Cache(Mutex::new((0..10).map(|_| counter.count(MIB)).collect()));
     let budget = Budget::fixed(counter.clone(), 32 << 20, cache);
-    assert!(budget.could_fit(Priority::Upload, 25 * MIB));
+    assert!(budget.could_fit(Priority::Brief, 25 * MIB));
     assert_eq!(counter.total(), 10 << 20);
-    let _work = budget.evict_and_admit(Priority::Upload, 25 * MIB).unwrap();
-    assert_eq!(counter.total(), 31 << 20);
-    assert!(budget.evict_and_admit(Priority::Upload, 7 * MIB).is_none());
-    assert_eq!(counter.total(), 31 << 20);
+    let _work = budget.evict_and_admit(Priority::Brief, 25 * MIB).unwrap();
+    assert_eq!(counter.total(), 29 << 20);
+    assert!(budget.evict_and_admit(Priority::Brief, 5 * MIB).is_none());
+    assert_eq!(counter.total(), 29 << 20);
 }
 
 #[test]
@@ -75,10 +81,9 @@ fn only_an_excess_closes_connections_and_the_longest_stalled_go_first() {
         budget.evict_excess();
         stalls.each_ref().map(|stall| stall.is_evicted(Waker::noop()))
     };
-    let tolerated = 32 * MIB + usize::try_from(SPARE_BYTES).unwrap();
-    let mut used = budget.count(tolerated);
+    let mut used = budget.count(32 * MIB);
     assert_eq!(evicted(), [false; 4]);
-    used.set(tolerated + 100_000);
+    used.set(32 * MIB + 100_000);
     assert_eq!(evicted(), [true, true, false, false]);
     assert_eq!(evicted(), [true, true, false, false], "those two have yet to free their memory");
     assert_eq!(budget.disconnects(), 2);

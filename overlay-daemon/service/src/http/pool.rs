@@ -7,7 +7,7 @@
 //! | room for its head | if the head is long, or the client pauses within it | The request gets 503. |
 //! | large buffers | while a large body is read | It goes on with the small ones, which is slower. |
 //!
-//! The spares are beyond the budget. With them, probes and refusals are answered however full that is.
+//! The spares need no admission. With them, probes and refusals are answered however full the budget is.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -119,7 +119,7 @@ impl Pool {
     }
 
     fn can_lend(&self, lent: &ByteCounter, bytes: usize) -> bool {
-        lent.total() + bytes as u64 <= self.share() && self.budget.fits(Priority::Upload, bytes)
+        lent.total() + bytes as u64 <= self.share() && self.budget.fits(Priority::Brief, bytes)
     }
 }
 
@@ -163,12 +163,12 @@ impl Account {
         self.count();
     }
 
-    /// Whether it is served beyond the budget, so that others may be waiting for it.
+    /// Whether it is served without admission, so that others may be waiting for it.
     pub(super) fn has_spare_buffers(&self) -> bool {
         self.spare_buffers.is_some()
     }
 
-    /// Whether it was accepted beyond the budget, so that others may be waiting for its end.
+    /// Whether it was accepted without admission, so that others may be waiting for its end.
     pub(super) fn has_spare_socket(&self) -> bool {
         self.spare_socket.is_some()
     }
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_that_borrow_all_they_can_exceed_the_budget_only_by_the_spares() {
+    fn connections_that_borrow_all_they_can_pass_the_threshold_only_by_the_spares() {
         let pool = pool();
         let borrow_all = || {
             let mut account = pool.open_account()?;

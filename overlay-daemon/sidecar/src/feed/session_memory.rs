@@ -109,7 +109,7 @@ impl SessionMemory {
 impl AdmittedReplay<'_> {
     /// Reserves the next message. False if the replay has to end.
     pub(super) fn evict_for_message(&mut self) -> bool {
-        let fits = self.all.budget.evict_to_fit(Priority::Upload, MAX_MESSAGE_BYTES + self.all.replay_headroom());
+        let fits = self.all.budget.evict_to_fit(Priority::Brief, MAX_MESSAGE_BYTES + self.all.replay_headroom());
         if !fits && self.reserved.is_none() {
             self.reserved = self.all.reserved.try_acquire().ok();
         }
@@ -129,7 +129,7 @@ mod tests {
 
     use super::*;
 
-    const LIMIT: u64 = 116 << 20;
+    const LIMIT: u64 = 111 << 20;
 
     fn sessions() -> SessionMemory {
         SessionMemory::new(Arc::new(Budget::fixed(ByteCounter::default(), LIMIT, ())))
@@ -143,7 +143,7 @@ mod tests {
             replay.evict_for_message().then_some(replay)
         };
         let mut replays: Vec<_> = std::iter::from_fn(reading).collect();
-        assert_eq!(replays.len(), 57);
+        assert_eq!(replays.len(), 55);
         assert_eq!(sessions.evict_and_admit_live().unwrap().receive_buffer.size, Some(SMALL_BYTES));
 
         replays.iter_mut().for_each(AdmittedReplay::handle_read);

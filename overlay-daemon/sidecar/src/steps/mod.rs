@@ -17,7 +17,6 @@ use overlay_client::testing::{ORIGIN, envelope};
 use overlay_client::{Client, ReceivedMessage, TenantId};
 use overlay_protocol::frame::MAX_MESSAGE_BYTES;
 use overlay_protocol::values::{Entry, Kind, MAX_CONTENT_BYTES};
-use overlay_service::budget::STEP_BYTES;
 
 use crate::authorization::{BearerToken, bearer};
 use crate::event::{MAX_HEADERS_BYTES, OctetStream, Publication, Renderer};
@@ -25,6 +24,7 @@ use crate::format::value_input::{Input, Layout};
 use crate::format::value_json::Encoder;
 use crate::framing::Framing;
 use crate::idempotency::KeyedRequest;
+use crate::memory::STEP_BYTES;
 use crate::parameters::Parameters;
 use crate::{digest, objects, values};
 use shapes::Shape;

@@ -104,7 +104,7 @@ impl Body {
 fn grow(sidecar: &Sidecar, counted: &mut CountedBytes, bytes: usize, more: usize) -> Result<(), Problem> {
     if more > 0 {
         memory::check_capacity(&sidecar.budget, bytes + more)?;
-        drop(memory::evict_and_admit(&sidecar.budget, Priority::Upload, more)?);
+        drop(memory::evict_and_admit(&sidecar.budget, Priority::Brief, more)?);
         counted.set(bytes + more);
     }
     Ok(())

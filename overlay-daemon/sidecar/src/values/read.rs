@@ -133,7 +133,7 @@ async fn content(
     asked: Option<&str>,
 ) -> Result<Response, Problem> {
     // The content may be in memory, but its client need not read it. Its connection then holds more than others do.
-    memory::check(&sidecar.budget, Priority::Upload, 0)?;
+    memory::check(&sidecar.budget, Priority::Brief, 0)?;
     let cache = &sidecar.content_cache;
     if let Some(bytes) = cache.get(name) {
         return Ok(from_memory(&bytes, asked));

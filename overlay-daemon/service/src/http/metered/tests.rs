@@ -6,6 +6,7 @@ use overlay_sync::ByteCounter;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
+use crate::budget::Priority;
 use crate::http::RECEIVE_BUFFER_BYTES;
 use crate::http::pool::{Pool, SOCKET_BYTES};
 
@@ -93,11 +94,13 @@ async fn an_overdraft_closes_a_stalled_connection_and_not_one_that_is_read() {
 
 #[tokio::test]
 async fn new_connections_close_no_stalled_connection() {
-    let pool = limited();
+    // A tiny budget has too little headroom for the spares.
+    const SMALL_SIDECAR: u64 = 24 << 20;
+    let pool = Pool::new(Arc::new(Budget::fixed(ByteCounter::default(), SMALL_SIDECAR, ())), false);
     let (mut download, _slow_client) = connect(&pool).await;
     fill(&mut download).await;
     let _accounts: Vec<_> = std::iter::from_fn(|| pool.open_account()).collect();
-    assert!(used(&pool) > LIMIT);
+    assert!(used(&pool) as u64 > Priority::Brief.threshold(SMALL_SIDECAR));
     fill(&mut download).await;
     assert_eq!(pool.budget.disconnects(), 0);
 }

@@ -41,6 +41,8 @@ const RESERVED_REQUESTS: usize = SPARES - 8;
 const PERMITS_WITHOUT_LENGTH: u32 = 8;
 /// A request with a larger body is an upload.
 pub(super) const SMALL_BODY_BYTES: usize = 16 << 10;
+/// Only a request with many values or topics needs so much, and its client can split it.
+const LARGE_REQUEST_BYTES: usize = 2 << 20;
 /// Any excess of the budget closes stalled connections. Others give way only if the overdraft is larger than this.
 pub(super) const TOLERATED_OVERDRAFT: u64 = 1 << 20;
 
@@ -52,7 +54,7 @@ const SETTING: &str = "its memory limit (spec.sidecar.resources.limits.memory, o
 
 /// Counts the memory of new work, for which it may evict caches, or refuses it with 503.
 pub(super) fn evict_and_admit(budget: &Budget, priority: Priority, bytes: usize) -> Result<CountedBytes, Problem> {
-    budget.evict_and_admit(priority, bytes).ok_or_else(|| used_up(budget))
+    budget.evict_and_admit(priority, bytes).ok_or_else(|| no_room(budget, bytes))
 }
 
 /// Refuses new work with 503 unless it fits beside the caches.
@@ -64,7 +66,7 @@ pub(super) fn check(budget: &Budget, priority: Priority, bytes: usize) -> Result
         return Ok(());
     }
     budget.count_refusal();
-    Err(used_up(budget))
+    Err(no_room(budget, bytes))
 }
 
 /// Counts the memory of new work that passes [`check`].
@@ -82,7 +84,7 @@ pub(super) fn check_capacity(budget: &Budget, bytes: usize) -> Result<(), Proble
     }
     budget.count_refusal();
     let detail = format!(
-        "this request needs at least {} MiB, and the sidecar's memory budget has room for {} MiB: split it into \
+        "this request needs at least {} MiB, and the sidecar's memory budget allows at most {} MiB: split it into \
          smaller ones, or raise {SETTING}",
         bytes.div_ceil(1 << 20),
         capacity >> 20
@@ -160,6 +162,19 @@ pub(super) fn is_exhausted(budget: &Budget) -> bool {
     budget.overdraft() > TOLERATED_OVERDRAFT
 }
 
+/// The answer to a request whose `bytes` don't fit now. A large one may miss a budget that is far from full.
+fn no_room(budget: &Budget, bytes: usize) -> Problem {
+    if bytes < LARGE_REQUEST_BYTES {
+        return used_up(budget);
+    }
+    Problem::unavailable(format!(
+        "this request needs another {} MiB, and other work leaves less of the sidecar's memory budget of {} MiB: try \
+         again, split it into smaller ones, or raise {SETTING}",
+        bytes.div_ceil(1 << 20),
+        budget.limit().unwrap_or_default() >> 20
+    ))
+}
+
 /// The answer to work for which there is no memory.
 pub(super) fn used_up(budget: &Budget) -> Problem {
     Problem::unavailable(format!(
@@ -210,6 +225,14 @@ mod tests {
         let mut statuses: Vec<_> = (28 << 10..32 << 10).map(status).collect();
         statuses.dedup();
         assert_eq!(statuses, [200, 413]);
+    }
+
+    #[test]
+    fn a_large_request_that_other_work_keeps_out_is_told_its_size() {
+        let budget = Budget::fixed(ByteCounter::default(), 32 << 20, ());
+        let _others = budget.count(15 << 20);
+        let refusal = check(&budget, Priority::Brief, 19 << 20).unwrap_err();
+        assert!(refusal.status() == 503 && format!("{refusal:?}").contains("needs another 19 MiB"), "{refusal:?}");
     }
 
     #[test]

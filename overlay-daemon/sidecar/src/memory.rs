@@ -41,7 +41,7 @@ const RESERVED_REQUESTS: usize = SPARES - 8;
 const PERMITS_WITHOUT_LENGTH: u32 = 8;
 /// A request with a larger body is an upload.
 pub(super) const SMALL_BODY_BYTES: usize = 16 << 10;
-/// Only a request with many values or topics needs so much, and its client can split it.
+/// A request that needs so much usually has many values or topics, and its client can split it.
 const LARGE_REQUEST_BYTES: usize = 2 << 20;
 /// Any excess of the budget closes stalled connections. Others give way only if the overdraft is larger than this.
 pub(super) const TOLERATED_OVERDRAFT: u64 = 1 << 20;
@@ -162,7 +162,7 @@ pub(super) fn is_exhausted(budget: &Budget) -> bool {
     budget.overdraft() > TOLERATED_OVERDRAFT
 }
 
-/// The answer to a request whose `bytes` don't fit now. A large one may miss a budget that is far from full.
+/// The answer to a request whose `bytes` don't fit now. A large one can be refused while much of the budget is free.
 fn no_room(budget: &Budget, bytes: usize) -> Problem {
     if bytes < LARGE_REQUEST_BYTES {
         return used_up(budget);

@@ -61,7 +61,7 @@ impl Audit<'_> {
             }
             let takes_turns = subscriber.takes_turns(index, now.saturating_sub(CATCH_UP_MS));
             let has_caught_up = application.reads_since() + CATCH_UP_MS <= now && !takes_turns;
-            // To a process, such a jump looks like a sleep of its machine. The daemon's next frame must end the doubt.
+            // A wall clock that jumps ahead looks like a sleep of the machine. The daemon's next frame must end that doubt.
             let is_behind = application.cause() == Some(Cause::Behind);
             let may_have_slept = is_behind && application.was_clock_set_ahead(connection.received_at);
             let can_be_current = has_caught_up && !may_lack_sessions && !may_have_slept;

@@ -147,12 +147,12 @@ fn run(seed: u64) -> Figures {
     // If only slow peers can confirm, a small message waits behind the first windows, which are not measured yet.
     let steady_ms = DEFAULT_TIMEOUT_MS + mesh.log_bytes.unwrap() / 4 / (mbit * MBIT);
     let mut bounds = Bounds::drawn(mesh);
-    // Those windows can also make their daemon shed writes, and then its values wait as long.
+    // The first windows can also make a daemon with only slow peers shed writes, and then its values wait as long.
     let has_fast_peer = scene.world.plan[writing_daemon].iter().any(|peer| fast.contains(peer));
     if !has_fast_peer {
         bounds.value_ms = steady_ms;
     }
-    // Such messages may cross a chain of slow daemons one at a time.
+    // Messages that make each slow daemon lag may cross a chain of them one at a time.
     let causes_lag = sizes.iter().any(|size| *size as u64 / (mbit * MBIT) > LAG_MS);
     if causes_lag {
         bounds.useful_percent = bounds.useful_percent.min(100.0 / slow_hops as f64);

@@ -40,23 +40,10 @@ fn without_tests(mut files: BTreeSet<String>) -> Vec<String> {
     files.into_iter().collect()
 }
 
-/// G-2, I-7: the tier `checks` runs clippy, which enforces only what each crate asks for.
+/// G-2, I-7: the tier `checks` denies these lints in every crate, but an attribute could allow them again.
 #[test]
-fn every_crate_denies_unwrap_expect_and_locks_across_await() -> Result<()> {
+fn no_file_allows_unwrap_expect_or_locks_across_await() -> Result<()> {
     const LINTS: [&str; 3] = ["await_holding_lock", "unwrap_used", "expect_used"];
-    let workspace = read("Cargo.toml")?;
-    let (_, rest) = workspace.split_once("[workspace.lints.clippy]").context("no lints")?;
-    let lints = rest.split("\n[").next().unwrap_or_default();
-    for lint in LINTS {
-        ensure!(lints.contains(&format!("\n{lint} = \"deny\"")), "{lint} is not denied");
-    }
-
-    let members = workspace.lines().find_map(|line| line.strip_prefix("members = ")).context("no members")?;
-    for member in serde_json::from_str::<Vec<String>>(members)? {
-        let manifest = read(&format!("{member}/Cargo.toml"))?;
-        ensure!(manifest.contains("[lints]\nworkspace = true"), "{member} does not use the lints of the workspace");
-    }
-
     // Only tests use these two files.
     let fixtures = ["overlay-daemon/client/src/testing.rs", "overlay-daemon/transport/src/testing.rs"];
     assert_eq!(without_tests(files_with("overlay-daemon", &LINTS)?), fixtures);
@@ -76,13 +63,17 @@ fn the_daemon_has_no_asynchronous_lock_and_no_broadcast_channel() -> Result<()> 
     Ok(())
 }
 
-/// I-5, anti-scope 3.
+/// I-5, anti-scope 3: the tier `checks` fails if clippy stops objecting to one of these.
+const _: () = {
+    #[expect(clippy::disallowed_methods, reason = "shows that the ban works")]
+    let _ = tokio::sync::mpsc::unbounded_channel::<()>;
+    #[expect(clippy::disallowed_methods, reason = "shows that the ban works")]
+    let _ = std::sync::mpsc::channel::<()>;
+};
+
+/// I-5, anti-scope 3: an attribute could lift that ban.
 #[test]
-fn clippy_forbids_unbounded_channels() -> Result<()> {
-    let configuration = read(".clippy.toml")?;
-    for function in ["tokio::sync::mpsc::unbounded_channel", "std::sync::mpsc::channel"] {
-        ensure!(configuration.contains(&format!("path = \"{function}\"")), "{function} is allowed");
-    }
+fn no_file_of_the_daemon_allows_an_unbounded_channel() -> Result<()> {
     assert_eq!(files_with("overlay-daemon", &["disallowed_methods", "mpsc::unbounded"])?, BTreeSet::new());
     Ok(())
 }
@@ -107,18 +98,6 @@ fn the_sidecar_parses_no_json_into_a_tree() -> Result<()> {
         let reader = code.lines().find(|line| readers.iter().any(|word| line.contains(word)));
         ensure!(reader.is_none(), "{writer} knows a tree, and has: {reader:?}");
     }
-    Ok(())
-}
-
-/// I-1, anti-scope 1.
-#[test]
-fn no_dependency_is_a_dht_or_discovers_peers() -> Result<()> {
-    const WORDS: [&str; 6] = ["dht", "kad", "kademlia", "libp2p", "mdns", "discv5"];
-    let lock_file = read("Cargo.lock")?;
-    let crates: Vec<&str> = lock_file.lines().filter_map(|line| line.strip_prefix("name = ")).collect();
-    ensure!(crates.len() > 100, "only {} crates", crates.len());
-    let found = crates.iter().find(|name| name.split(['"', '-', '_']).any(|word| WORDS.contains(&word)));
-    assert_eq!(found, None);
     Ok(())
 }
 

@@ -30,7 +30,7 @@ pub fn until<T>(what: &str, poll: impl FnMut() -> Result<Poll<T>>) -> Result<T> 
     within(DEADLINE, what, poll)
 }
 
-/// [`until`] with a deadline of its own, for benchmarks and for cleaning up: no test may fail by it.
+/// [`until`] with a deadline of its own, for benchmarks, builds and cleaning up. No test may judge speed by it.
 ///
 /// # Errors
 /// `poll` returned an error, or `limit` has passed.

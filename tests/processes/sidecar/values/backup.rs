@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use overlay_protocol::config::Profile;
+
 use super::*;
 
 const PRETTY: &str = "{\r\n  \"id\": 12345678901234567890\r\n}\n";
@@ -49,22 +51,32 @@ fn start() -> Result<Application> {
     Application::of(&manifest("").replace("replicas: 3", "replicas: 1"))
 }
 
-/// By how many seconds the end of a key has moved.
-fn delay(before: &[Value], after: &[Value], key: &str) -> Result<f64> {
-    let end = |list: &[Value]| {
-        let value = list.iter().find(|value| value["key"] == key).with_context(|| format!("{key} is missing"))?;
-        let mut date = programs::command("date");
-        date.args(["+%s.%N", "--date", value["expires"].as_str().unwrap_or_default()]);
-        anyhow::Ok(overlay_tests::objects::output(&mut date)?.trim().parse::<f64>()?)
-    };
-    Ok(end(after)? - end(before)?)
+/// The end of a key in seconds since 1970, if it has one.
+fn end(list: &[Value], key: &str) -> Result<Option<f64>> {
+    let value = list.iter().find(|value| value["key"] == key).with_context(|| format!("{key} is missing"))?;
+    let Some(expires) = value["expires"].as_str() else { return Ok(None) };
+    let mut date = programs::command("date");
+    date.args(["+%s.%N", "--date", expires]);
+    Ok(Some(overlay_tests::objects::output(&mut date)?.trim().parse()?))
 }
 
-/// The lifetime that nobody has chosen begins anew, at least the 8 s of `revoked/brief` later. A chosen end stays.
+/// By how many seconds the end of a key has moved.
+fn delay(before: &[Value], after: &[Value], key: &str) -> Result<f64> {
+    let (before, after) = end(before, key)?.zip(end(after, key)?).with_context(|| format!("{key} has no end"))?;
+    Ok(after - before)
+}
+
+/// A chosen end stays. The lifetime that nobody has chosen begins anew, at least the 8 s of `revoked/brief` later.
+/// Without amnesia, it has no end.
 fn check_ends(before: &[Value], after: &[Value]) -> Result<()> {
-    let renewed = delay(before, after, "revoked/default")?;
     let kept = delay(before, after, "revoked/pretty")?;
-    ensure!(kept > -1.0 && renewed - kept > 7.0, "the ends have moved by {renewed} s and {kept} s");
+    if profile::primary() == Profile::Micronode {
+        let renewed = delay(before, after, "revoked/default")?;
+        ensure!(kept > -1.0 && renewed - kept > 7.0, "the ends have moved by {renewed} s and {kept} s");
+    } else {
+        ensure!(end(after, "revoked/default")?.is_none(), "a value has got an end");
+        ensure!(kept > -1.0 && kept < 7.0, "a chosen end has moved by {kept} s");
+    }
     ensure!(after.iter().all(|value| value["key"] != "revoked/brief"), "an expired value is back");
     Ok(())
 }

@@ -69,7 +69,7 @@ pub(crate) struct Options {
     /// Measure from `kubectl apply` to the pods of a real node instead, beside ConfigMap volumes. It needs root
     #[arg(long)]
     cluster: bool,
-    /// With --cluster, measure only rollouts
+    /// With --cluster, measure rollouts instead
     #[arg(long, requires = "cluster")]
     rollouts: bool,
     /// With --cluster, measure only the start and the memory of pods

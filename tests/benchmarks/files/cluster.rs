@@ -14,7 +14,7 @@ use overlay_tests::{programs, wait};
 use serde_json::json;
 
 use super::arrival::{self, Arrival, ensure_equal};
-use super::{FILE_BYTES, rollouts, startup};
+use super::{FILE_BYTES, startup};
 use crate::Scale;
 use crate::figures::{Figures, print_head};
 
@@ -98,8 +98,7 @@ pub(super) fn rows(scale: Scale) -> Result<()> {
     }
     world.kubectl(&format!("delete namespace {APPS}"))?;
     reloader::load_image(&world)?;
-    startup::rows(&world, scale)?;
-    rollouts::rows(&world, scale)
+    startup::rows(&world, scale)
 }
 
 /// Starts a node with the operator, and with the image of the program that reloads its files.

@@ -38,14 +38,15 @@ pub(super) fn rows(options: &Options, scale: Scale) -> Result<()> {
     begin_table(options.followers.into());
     let systems = Systems::start(&options.only, options.followers.into())?;
     let name = format!("{} MB in {LARGE_FILES} files", options.megabytes);
-    systems.rows(&name, LARGE_PAUSE, scale, |folder, version| {
-        touch_memory(options.megabytes * (u64::from(options.followers) + OTHER_COPIES))?;
+    let megabytes = options.megabytes * (u64::from(options.followers) + OTHER_COPIES);
+    systems.rows(&name, Preparation { pause: LARGE_PAUSE, megabytes }, scale, |folder, version| {
         // The size decides the bytes, so no two files are the same.
         let size = |file: u64| options.megabytes * 1_000_000 / LARGE_FILES + version * LARGE_FILES + file;
         (0..LARGE_FILES).try_for_each(|file| write_file(&folder.join(file.to_string()), size(file)).map(drop))
     })?;
     for count in [options.files / 10, options.files] {
-        systems.rows(&format!("{} files of 1 KiB", Grouped(count.into())), SMALL_PAUSE, scale, |folder, version| {
+        let name = format!("{} files of 1 KiB", Grouped(count.into()));
+        systems.rows(&name, Preparation { pause: SMALL_PAUSE, megabytes: 0 }, scale, |folder, version| {
             (0..count)
                 .try_for_each(|file| Ok(fs::write(folder.join(file.to_string()), format!("{version:512}{file:512}"))?))
         })?;
@@ -53,10 +54,22 @@ pub(super) fn rows(options: &Options, scale: Scale) -> Result<()> {
     Ok(())
 }
 
-/// A virtual machine pays for the first use of a page, and may return free ones to its host. No system should pay for that.
-fn touch_memory(megabytes: u64) -> Result<()> {
-    black_box(vec![1_u8; usize::try_from(megabytes * 1_000_000)?]);
-    Ok(())
+/// What each system gets before its time begins.
+#[derive(Clone, Copy)]
+struct Preparation {
+    pause: Duration,
+    /// The memory that the copies need.
+    megabytes: u64,
+}
+
+impl Preparation {
+    /// A virtual machine pays for the first use of a page, and no system should pay for that. The memory is touched last,
+    /// because the machine may return free pages to its host within seconds.
+    fn finish(self, began: Instant) -> Result<()> {
+        sleep(self.pause.saturating_sub(began.elapsed()));
+        black_box(vec![1_u8; usize::try_from(self.megabytes * 1_000_000)?]);
+        Ok(())
+    }
 }
 
 enum System {
@@ -74,13 +87,12 @@ impl System {
         }
     }
 
-    /// The milliseconds until the last follower has a folder. It prepares, and then waits until `start`.
-    fn copy_ms(&self, original: &Path, start: Instant) -> Result<f64> {
-        let wait_for_start = || sleep(start.saturating_duration_since(now()));
+    /// The milliseconds until the last follower has a folder. It calls `before_start` right before the time begins.
+    fn copy_ms(&self, original: &Path, before_start: impl FnOnce() -> Result<()>) -> Result<f64> {
         let sources = match self {
             Self::Overlay(pods) => {
                 let following = pods.follow(&format!("folder-{:x}", fastrand::u64(..)))?;
-                wait_for_start();
+                before_start()?;
                 let elapsed = following.sync_ms(original)?;
                 following.delete()?;
                 return Ok(elapsed);
@@ -88,7 +100,7 @@ impl System {
             Self::Rsync(server) => server.sources(original)?,
             Self::RsyncSsh(server) => server.rsync_sources(original),
         };
-        wait_for_start();
+        before_start()?;
         rsync::fetch_ms(&sources, original)
     }
 }
@@ -116,13 +128,20 @@ impl Systems {
     }
 
     /// Prints a row for each system. In each turn, all files are new, and the followers' folders are empty.
-    fn rows(&self, name: &str, pause: Duration, scale: Scale, fill: impl Fn(&Path, u64) -> Result<()>) -> Result<()> {
+    fn rows(
+        &self,
+        name: &str,
+        preparation: Preparation,
+        scale: Scale,
+        fill: impl Fn(&Path, u64) -> Result<()>,
+    ) -> Result<()> {
         let mut times = vec![Figures::new(); self.systems.len()];
         for (version, index) in (0..).zip(scale.turns(self.systems.len())) {
-            let start = now() + pause;
+            let began = now();
             let original = tempfile::tempdir_in(self.root.path())?;
             fill(original.path(), version)?;
-            times[index].push(self.systems[index].copy_ms(original.path(), start)?);
+            let time = self.systems[index].copy_ms(original.path(), || preparation.finish(began))?;
+            times[index].push(time);
         }
         for (system, time) in self.systems.iter().zip(times) {
             println!("| {name} | {} | {time:.0} |", system.name());

@@ -40,6 +40,18 @@ fn without_tests(mut files: BTreeSet<String>) -> Vec<String> {
     files.into_iter().collect()
 }
 
+/// Cargo applies the lints of the workspace, such as the ban on `unsafe`, only to the crates that ask for them.
+#[test]
+fn every_crate_takes_the_lints_of_the_workspace() -> Result<()> {
+    let workspace = read("Cargo.toml")?;
+    let members = workspace.lines().find_map(|line| line.strip_prefix("members = ")).context("no members")?;
+    for member in serde_json::from_str::<Vec<String>>(members)? {
+        let manifest = read(&format!("{member}/Cargo.toml"))?;
+        ensure!(manifest.contains("[lints]\nworkspace = true"), "{member} does not use the lints of the workspace");
+    }
+    Ok(())
+}
+
 /// G-2, I-7: the tier `checks` denies these lints in every crate, but an attribute could allow them again.
 #[test]
 fn no_file_allows_unwrap_expect_or_locks_across_await() -> Result<()> {

@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2154
 # Formatters, linters and other checks of the source, for the tiers in tests/tiers.sh.
 
-# G-2 asks for these three lints, which therefore also hold in a crate that doesn't take those of the workspace.
+# G-2 asks CI to deny these three lints, whatever the manifests say.
 lint_workspace() {
     lint clippy --quiet --workspace --all-targets "${as_in_images[@]}" -- -D warnings \
         -D clippy::await_holding_lock -D clippy::unwrap_used -D clippy::expect_used

@@ -57,6 +57,7 @@ pub(super) fn rows(options: &Options, scale: Scale) -> Result<()> {
 /// What each system gets before its time begins.
 #[derive(Clone, Copy)]
 struct Preparation {
+    /// Counts from the beginning of the turn, and so includes the writing of the original.
     pause: Duration,
     /// The memory that the copies need.
     megabytes: u64,
@@ -65,7 +66,7 @@ struct Preparation {
 impl Preparation {
     /// A virtual machine pays for the first use of a page, and no system should pay for that. The memory is touched last,
     /// because the machine may return free pages to its host within seconds.
-    fn finish(self, began: Instant) -> Result<()> {
+    fn carry_out(self, began: Instant) -> Result<()> {
         sleep(self.pause.saturating_sub(began.elapsed()));
         black_box(vec![1_u8; usize::try_from(self.megabytes * 1_000_000)?]);
         Ok(())
@@ -140,7 +141,7 @@ impl Systems {
             let began = now();
             let original = tempfile::tempdir_in(self.root.path())?;
             fill(original.path(), version)?;
-            let time = self.systems[index].copy_ms(original.path(), || preparation.finish(began))?;
+            let time = self.systems[index].copy_ms(original.path(), || preparation.carry_out(began))?;
             times[index].push(time);
         }
         for (system, time) in self.systems.iter().zip(times) {

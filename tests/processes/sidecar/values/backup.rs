@@ -67,7 +67,7 @@ fn delay(before: &[Value], after: &[Value], key: &str) -> Result<f64> {
 }
 
 /// A chosen end stays. The lifetime that nobody has chosen begins anew, at least the 8 s of `revoked/brief` later.
-/// Without amnesia, it has no end.
+/// Without amnesia, such a value has no end, and only those 8 s tell a kept end from a renewed one.
 fn check_ends(before: &[Value], after: &[Value]) -> Result<()> {
     let kept = delay(before, after, "revoked/pretty")?;
     if profile::primary() == Profile::Micronode {

@@ -113,6 +113,18 @@ fn the_sidecar_parses_no_json_into_a_tree() -> Result<()> {
     Ok(())
 }
 
+/// I-1, anti-scope 1. cargo-deny bans only whole names, so it would miss a crate that nobody has listed.
+#[test]
+fn no_dependency_is_a_dht_or_discovers_peers() -> Result<()> {
+    const WORDS: [&str; 8] = ["dht", "kad", "kademlia", "libp2p", "mdns", "libmdns", "discv5", "mainline"];
+    let lock_file = read("Cargo.lock")?;
+    let crates: Vec<&str> = lock_file.lines().filter_map(|line| line.strip_prefix("name = ")).collect();
+    ensure!(crates.len() > 100, "only {} crates", crates.len());
+    let found = crates.iter().find(|name| name.split(['"', '-', '_']).any(|word| WORDS.contains(&word)));
+    assert_eq!(found, None);
+    Ok(())
+}
+
 /// Anti-scope 2: the daemon gets the connections of its sessions from `overlay-transport`.
 #[test]
 fn the_daemon_opens_no_socket_for_a_session_itself() -> Result<()> {

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use k8s_openapi::jiff::Timestamp;
 use overlay_protocol::config::Profile;
 
 use super::*;
@@ -55,9 +56,7 @@ fn start() -> Result<Application> {
 fn end(list: &[Value], key: &str) -> Result<Option<f64>> {
     let value = list.iter().find(|value| value["key"] == key).with_context(|| format!("{key} is missing"))?;
     let Some(expires) = value["expires"].as_str() else { return Ok(None) };
-    let mut date = programs::command("date");
-    date.args(["+%s.%N", "--date", expires]);
-    Ok(Some(overlay_tests::objects::output(&mut date)?.trim().parse()?))
+    Ok(Some(expires.parse::<Timestamp>()?.as_duration().as_secs_f64()))
 }
 
 /// By how many seconds the end of a key has moved.
@@ -67,7 +66,7 @@ fn delay(before: &[Value], after: &[Value], key: &str) -> Result<f64> {
 }
 
 /// A chosen end stays. The lifetime that nobody has chosen begins anew, at least the 8 s of `revoked/brief` later.
-/// Without amnesia, such a value has no end, and only those 8 s tell a kept end from a renewed one.
+/// Without amnesia, such a value has no end to compare with, so the chosen end must have moved by less than those 8 s.
 fn check_ends(before: &[Value], after: &[Value]) -> Result<()> {
     let kept = delay(before, after, "revoked/pretty")?;
     if profile::primary() == Profile::Micronode {

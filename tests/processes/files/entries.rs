@@ -152,6 +152,8 @@ fn once_does_not_wait_for_an_optional_key() -> Result<()> {
 fn a_program_never_refuses_one_entry_because_of_another() -> Result<()> {
     // The program reads both files. It takes its time over a bad one.
     const RELOAD: &str = "grep -q bad a b || exit 0; test $OVERLAY_KEY = edge/b || cat verdict; exit 1";
+    // The checks of two entries may run at the same time, so each has its own file.
+    const CHECK: &str = "cp $OVERLAY_CANDIDATE checked-${OVERLAY_KEY#edge/}";
     let site = Site::start("replicas: 1")?;
     site.run("set edge/a 1")?;
     site.run("set edge/b 1")?;
@@ -159,7 +161,7 @@ fn a_program_never_refuses_one_entry_because_of_another() -> Result<()> {
     let entries = json!([{"key": "edge/a", "path": "a"}, {"key": "edge/b", "path": "b"}]).to_string();
     let follower = Process::start("follower", &built("overlay-daemon")?, &site.path("follower.log"), |command| {
         site.in_pod(command).args(["value", "follow", "--entries", &entries]);
-        command.args(["--check", "cp $OVERLAY_CANDIDATE checked", "--exec", RELOAD]);
+        command.args(["--check", CHECK, "--exec", RELOAD]);
     })?;
     site.wait_for_followers("edge/a", "applied", 1)?;
     site.wait_for_followers("edge/b", "applied", 1)?;
@@ -167,7 +169,7 @@ fn a_program_never_refuses_one_entry_because_of_another() -> Result<()> {
     site.run("set edge/a bad")?;
     site.wait_for_file("a", "bad")?;
     site.run("set edge/b 2")?;
-    site.wait_for_file("checked", "2")?;
+    site.wait_for_file("checked-b", "2")?;
     ensure!(site.status("edge/b")?["pending"] == 1, "{}", follower.log());
     site.write("verdict", "no")?;
     site.wait_for_followers("edge/a", "refused", 1)?;

@@ -68,8 +68,31 @@ async fn connect(sidecar: &Sidecar) -> Result<Tunnel, Problem> {
     let connection =
         connected.map_err(|error| Problem::unavailable(format!("the sidecar reaches no daemon: {error}")))?;
     // Others may have taken the room meanwhile.
-    drop(memory::evict_and_admit(&sidecar.budget, Priority::Lasting, Tunnel::BYTES + buffer.bytes)?);
+    make_room(&sidecar.budget, buffer.bytes)?;
     counted.set(own_bytes);
     buffer.count();
     Ok(Tunnel::new(sidecar.metrics.sessions().observe(connection), (permit, counted, buffer)))
+}
+
+/// Evicts caches until a tunnel and its receive buffer fit, or refuses with 503. However large the buffer is, the client
+/// has nothing to split, so the refusal is not that of a large request.
+fn make_room(budget: &Budget, buffer_bytes: usize) -> Result<(), Problem> {
+    let room = budget.evict_and_admit(Priority::Lasting, Tunnel::BYTES + buffer_bytes);
+    room.map(drop).ok_or_else(|| memory::used_up(budget))
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_sync::ByteCounter;
+
+    use super::*;
+    use crate::receive_buffers::MAX_LARGE_BYTES;
+
+    #[test]
+    fn a_session_whose_large_buffer_no_longer_fits_is_told_that_the_budget_is_used_up() {
+        let budget = Budget::fixed(ByteCounter::default(), 111 << 20, ());
+        assert_eq!(make_room(&budget, MAX_LARGE_BYTES), Ok(()));
+        let _others = budget.count(108 << 20);
+        assert_eq!(make_room(&budget, MAX_LARGE_BYTES), Err(memory::used_up(&budget)));
+    }
 }

@@ -68,17 +68,17 @@ async fn connect(sidecar: &Sidecar) -> Result<Tunnel, Problem> {
     let connection =
         connected.map_err(|error| Problem::unavailable(format!("the sidecar reaches no daemon: {error}")))?;
     // Others may have taken the room meanwhile.
-    make_room(&sidecar.budget, buffer.bytes)?;
+    evict_for_buffer(&sidecar.budget, buffer.bytes)?;
     counted.set(own_bytes);
     buffer.count();
     Ok(Tunnel::new(sidecar.metrics.sessions().observe(connection), (permit, counted, buffer)))
 }
 
-/// Evicts caches until a tunnel and its receive buffer fit, or refuses with 503. However large the buffer is, the client
-/// has nothing to split, so the refusal is not that of a large request.
-fn make_room(budget: &Budget, buffer_bytes: usize) -> Result<(), Problem> {
-    let room = budget.evict_and_admit(Priority::Lasting, Tunnel::BYTES + buffer_bytes);
-    room.map(drop).ok_or_else(|| memory::used_up(budget))
+/// Evicts caches until a tunnel and its receive buffer fit, or refuses with 503. However large the buffer is, the
+/// client has nothing to split, so the refusal is not that of a large request.
+fn evict_for_buffer(budget: &Budget, buffer_bytes: usize) -> Result<(), Problem> {
+    let admitted = budget.evict_and_admit(Priority::Lasting, Tunnel::BYTES + buffer_bytes);
+    admitted.map(drop).ok_or_else(|| memory::used_up(budget))
 }
 
 #[cfg(test)]
@@ -91,8 +91,8 @@ mod tests {
     #[test]
     fn a_session_whose_large_buffer_no_longer_fits_is_told_that_the_budget_is_used_up() {
         let budget = Budget::fixed(ByteCounter::default(), 111 << 20, ());
-        assert_eq!(make_room(&budget, MAX_LARGE_BYTES), Ok(()));
+        assert_eq!(evict_for_buffer(&budget, MAX_LARGE_BYTES), Ok(()));
         let _others = budget.count(108 << 20);
-        assert_eq!(make_room(&budget, MAX_LARGE_BYTES), Err(memory::used_up(&budget)));
+        assert_eq!(evict_for_buffer(&budget, MAX_LARGE_BYTES), Err(memory::used_up(&budget)));
     }
 }

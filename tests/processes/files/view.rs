@@ -2,6 +2,8 @@
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
+use rustix::process::Signal;
+
 use super::*;
 
 /// Notes what a program would load if it walked the folder `live` now.
@@ -101,11 +103,14 @@ fn damaged_files_are_restored_and_the_edits_of_a_reload_are_not() -> Result<()> 
     let site = Site::start("replicas: 1")?;
     site.write("conf/a", "host")?;
     site.run("sync conf edge/conf")?;
-    let _follower = site.follow("pod", "edge/conf", &["--exec", "sed -i s/host/pod/ live/a; cat live/a >> loads"])?;
+    let follower = site.follow("pod", "edge/conf", &["--exec", "sed -i s/host/pod/ live/a; cat live/a >> loads"])?;
     site.wait_for_followers("edge/conf", "applied", 1)?;
     for (harm, loads) in [("true", 1), ("echo wrong > live/a", 2), ("rm -r live", 3), ("rm -r ../pod/..live* live", 4)]
     {
+        // An inspection in the middle of the harm would repair it twice.
+        follower.signal(Signal::STOP);
         objects::output(overlay_tests::programs::command("sh").args(["-c", harm]).current_dir(site.path("pod")))?;
+        follower.signal(Signal::CONT);
         site.run("sync conf edge/conf")?;
         let status = site.wait_for_followers("edge/conf", "applied", 1)?;
         ensure!(site.read("pod/loads")? == "pod".repeat(loads) && status["followers"][0]["answer"] == "told", "{harm}");

@@ -149,6 +149,21 @@ fn once_does_not_wait_for_an_optional_key() -> Result<()> {
 }
 
 #[test]
+fn once_reloads_a_program_for_one_entry_at_a_time() -> Result<()> {
+    let site = Site::start("replicas: 1")?;
+    let mut entries = Vec::new();
+    for number in 1..=8 {
+        site.run(&format!("set edge/{number} 1"))?;
+        entries
+            .push(json!({"key": format!("edge/{number}"), "path": format!("live/{number}"), "optional": number > 4}));
+    }
+    let mut follow = site.value(&format!("follow --once --entries {}", json!(entries)))?;
+    objects::output(follow.args(["--exec", "ls live | wc -l >> loads"]))?;
+    assert_eq!(site.read("loads")?, "1\n2\n3\n4\n5\n6\n7\n8\n");
+    Ok(())
+}
+
+#[test]
 fn a_program_never_refuses_one_entry_because_of_another() -> Result<()> {
     // The program reads both files. It takes its time over a bad one.
     const RELOAD: &str = "grep -q bad a b || exit 0; test $OVERLAY_KEY = edge/b || cat verdict; exit 1";

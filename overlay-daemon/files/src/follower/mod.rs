@@ -202,27 +202,26 @@ impl Follower {
         self.options.reload.is_some() && self.options.reload == other.options.reload
     }
 
-    /// Waits until the path has the key's version, and writes no report. If the mesh has no usable value, a version
-    /// from an earlier run is enough.
+    /// Waits until each follower's path has its key's version, and writes no report. If the mesh has no usable value, a
+    /// version from an earlier run is enough. Followers that notify the same program take turns.
     ///
     /// # Errors
-    /// As [`Self::run`], or the version is refused.
-    pub async fn once(&self) -> Result<(), FollowError> {
-        self.run_without_report(Until::FirstVersion).await
+    /// As [`Self::run`], or a version is refused.
+    pub async fn run_once(followers: &[Self]) -> Result<(), FollowError> {
+        let all_turns: Vec<Turns> = followers.iter().map(|_| Turns::new()).collect();
+        let mut runs = Vec::new();
+        for (index, follower) in followers.iter().enumerate() {
+            let first_of_program = followers.iter().position(|other| other.notifies_same_program(follower));
+            let turns = &all_turns[first_of_program.unwrap_or(index)];
+            runs.push(follower.run_without_report(turns));
+        }
+        try_join_all(runs).await.map(drop)
     }
 
-    /// Like [`Self::once`], but also succeeds without files if a current daemon has no value for the key.
-    ///
-    /// # Errors
-    /// As [`Self::once`].
-    pub async fn once_if_set(&self) -> Result<(), FollowError> {
-        self.run_without_report(Until::FirstVersionIfSet).await
-    }
-
-    /// Runs this follower as a group of one, until the condition `until` holds.
-    async fn run_without_report(&self, until: Until) -> Result<(), FollowError> {
-        let turns = Turns::new();
-        let mut driver = Driver::new(&turns, Acceptances::new(), until);
+    /// Runs this follower as a group of one, until it has its first version.
+    async fn run_without_report(&self, turns: &Turns) -> Result<(), FollowError> {
+        let until = if self.options.is_optional { Until::FirstVersionIfSet } else { Until::FirstVersion };
+        let mut driver = Driver::new(turns, Acceptances::new(), until);
         let Channels { tracked, .. } = driver.add(&self.values, &self.options, &self.log).await?;
         let tracker = Tracker::new(&self.values, &self.options, &self.log, driver.began(), &tracked);
         tokio::select! {

@@ -39,6 +39,9 @@ pub struct FollowOptions {
     ///
     /// Without it, a token that is refused at the start ends the follower.
     pub retries_refusals: bool,
+    /// Whether [`run_once`](super::Follower::run_once) does without the files if a current daemon has no value for the
+    /// key.
+    pub is_optional: bool,
     /// Set if the key holds a ConfigMap that the pod also declares as a volume, which the kubelet updates. The program
     /// mounts `path` instead, and the follower reads the kubelet's volume at its start and when the mesh is
     /// unavailable.
@@ -61,6 +64,7 @@ impl FollowOptions {
             keep_previous: None,
             state_dir: None,
             retries_refusals: false,
+            is_optional: false,
             own_volume: None,
         }
     }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures::future::try_join_all;
 use overlay_client::{TokenFile, Values};
 use overlay_files::follower::{FollowError, FollowOptions, Follower, Limits, Reload, ReportOptions, has_version};
 use tokio::time::timeout;
@@ -69,10 +68,7 @@ fn require_versions(entries: &[Entry]) -> Result<(), CliError> {
 async fn once(args: &FollowArgs, entries: &[Entry]) -> Result<(), CliError> {
     let (values, token_file) = args.mesh.connect_or_warn().await?;
     let followers = followers(args, entries, &values)?;
-    let runs = followers.iter().zip(entries).map(|(follower, entry)| async move {
-        if entry.is_optional { follower.once_if_set().await } else { follower.once().await }
-    });
-    try_join_all(runs).await.map(drop).map_err(|error| explain(error, &token_file))
+    Follower::run_once(&followers).await.map_err(|error| explain(error, &token_file))
 }
 
 fn followers(args: &FollowArgs, entries: &[Entry], values: &Values) -> Result<Vec<Follower>, CliError> {
@@ -96,6 +92,7 @@ fn options(args: &FollowArgs, entry: &Entry) -> Result<FollowOptions, CliError> 
         state_dir: args.state_dir.as_ref().map(std::path::absolute).transpose().map_err(unusable)?,
         // A pod loses the right to a key when its entry is removed. Its other entries must go on.
         retries_refusals: args.entries.is_some() && !args.once,
+        is_optional: entry.is_optional,
         own_volume: entry.own_volume.clone(),
     })
 }

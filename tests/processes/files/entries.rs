@@ -149,6 +149,14 @@ fn once_does_not_wait_for_an_optional_key() -> Result<()> {
 }
 
 #[test]
+fn once_names_only_the_missing_keys_when_it_times_out() -> Result<()> {
+    let site = Site::start("replicas: 1")?;
+    site.run("set edge/b 1")?;
+    let entries = json!(["a", "b", "c"].map(|name| json!({"key": format!("edge/{name}"), "path": name})));
+    site.time_out(&format!("follow --once --entries {entries}"), "error: edge/a or edge/c was not applied")
+}
+
+#[test]
 fn once_reloads_a_program_for_one_entry_at_a_time() -> Result<()> {
     let site = Site::start("replicas: 1")?;
     let mut entries = Vec::new();
@@ -160,6 +168,29 @@ fn once_reloads_a_program_for_one_entry_at_a_time() -> Result<()> {
     let mut follow = site.value(&format!("follow --once --entries {}", json!(entries)))?;
     objects::output(follow.args(["--exec", "ls live | wc -l >> loads"]))?;
     assert_eq!(site.read("loads")?, "1\n2\n3\n4\n5\n6\n7\n8\n");
+    Ok(())
+}
+
+#[test]
+fn once_leaves_no_refused_version_of_any_entry_in_place() -> Result<()> {
+    let site = Site::start("replicas: 1")?;
+    let names = ["a", "b", "c", "d"];
+    let entries = json!(names.map(|name| json!({"key": format!("edge/{name}"), "path": name})));
+    let follow = |content: &str| {
+        for name in names {
+            site.run(&format!("set edge/{name} {content}"))?;
+        }
+        let mut follow = site.value(&format!("follow --once --entries {entries}"))?;
+        anyhow::Ok(follow.args(["--exec", "! grep bad a b c d"]).output()?)
+    };
+    let first = follow("good")?;
+    ensure!(first.status.success(), "{first:?}");
+
+    let refusal = failure(&follow("bad")?)?;
+    ensure!(refusal.contains("was not applied"), "{refusal}");
+    for name in names {
+        assert_eq!(site.read(name)?, "good", "{name}: {refusal}");
+    }
     Ok(())
 }
 

@@ -69,6 +69,8 @@ mod driver;
 mod reporter;
 
 use futures::future::{join_all, try_join_all};
+use futures::stream::FuturesUnordered;
+use futures::{StreamExt, TryFutureExt};
 use overlay_client::Values;
 use tokio_util::sync::CancellationToken;
 
@@ -168,8 +170,7 @@ impl Follower {
         let acceptances = Acceptances::new();
         let mut runs = Vec::new();
         for (index, group) in groups.iter().enumerate() {
-            // Groups that notify the same program share one lock: the `Turns` of the first such group.
-            let first_of_program = groups.iter().position(|other| other[0].notifies_same_program(group[0]));
+            let first_of_program = group[0].first_of_program(groups.iter().map(|other| other[0]));
             let turns = &all_turns[first_of_program.unwrap_or(index)];
             let driver = Driver::new(turns, acceptances.clone(), Until::Stopped);
             runs.push(async move {
@@ -198,24 +199,39 @@ impl Follower {
         groups
     }
 
-    fn notifies_same_program(&self, other: &Self) -> bool {
-        self.options.reload.is_some() && self.options.reload == other.options.reload
+    /// The index of the first of `followers` that notifies this follower's program. All that do share its `Turns`.
+    fn first_of_program<'a>(&self, followers: impl IntoIterator<Item = &'a Self>) -> Option<usize> {
+        let reload = self.options.reload.as_ref()?;
+        followers.into_iter().position(|other| other.options.reload.as_ref() == Some(reload))
     }
 
     /// Waits until each follower's path has its key's version, and writes no report. If the mesh has no usable value, a
     /// version from an earlier run is enough. Followers that notify the same program take turns.
+    /// `on_done` gets the index of each follower that has finished.
     ///
     /// # Errors
-    /// As [`Self::run`], or a version is refused.
-    pub async fn run_once(followers: &[Self]) -> Result<(), FollowError> {
+    /// As [`Self::run`], or a version is refused. The other followers may then lack their versions.
+    pub async fn run_once(followers: &[Self], mut on_done: impl FnMut(usize)) -> Result<(), FollowError> {
         let all_turns: Vec<Turns> = followers.iter().map(|_| Turns::new()).collect();
-        let mut runs = Vec::new();
+        let mut runs = FuturesUnordered::new();
         for (index, follower) in followers.iter().enumerate() {
-            let first_of_program = followers.iter().position(|other| other.notifies_same_program(follower));
-            let turns = &all_turns[first_of_program.unwrap_or(index)];
-            runs.push(follower.run_without_report(turns));
+            let turns = &all_turns[follower.first_of_program(followers).unwrap_or(index)];
+            runs.push(follower.run_without_report(turns).map_ok(move |()| index));
         }
-        try_join_all(runs).await.map(drop)
+        let ended = loop {
+            match runs.next().await {
+                Some(Ok(index)) => on_done(index),
+                Some(Err(error)) => break Err(error),
+                None => break Ok(()),
+            }
+        };
+        // After a failure, the others go on until none has a turn. Ending one in its turn would leave a version in
+        // place that the program has not seen, or has refused.
+        tokio::select! {
+            _all_taken = join_all(all_turns.iter().map(Turns::take)) => {}
+            _all_ended = runs.count() => {}
+        }
+        ended
     }
 
     /// Runs this follower as a group of one, until it has its first version.

@@ -1,5 +1,6 @@
 //! `overlay-daemon value follow`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use overlay_client::{TokenFile, Values};
@@ -24,11 +25,15 @@ pub(super) async fn run(args: FollowArgs) -> Result<(), CliError> {
     stderr::start_queue(stderr::print_dropped);
     let mut signals = catch_termination()?;
     if args.once {
+        let mut awaited: BTreeMap<usize, &str> = entries.iter().map(|entry| entry.key.as_str()).enumerate().collect();
+        let run = once(&args, &entries, |index| {
+            awaited.remove(&index);
+        });
         let ended = tokio::select! {
-            ended = timeout(args.timeout.unwrap_or(Duration::MAX), once(&args, &entries)) => ended,
+            ended = timeout(args.timeout.unwrap_or(Duration::MAX), run) => ended,
             () = signals.next() => return Err(CliError::Failed("stopped before a version was there".to_owned())),
         };
-        let keys: Vec<&str> = entries.iter().map(|entry| entry.key.as_str()).collect();
+        let keys: Vec<&str> = awaited.into_values().collect();
         let late = || CliError::Failed(format!("{} was not applied within --timeout", keys.join(" or ")));
         return ended.map_err(|_| late())?;
     }
@@ -65,10 +70,10 @@ fn require_versions(entries: &[Entry]) -> Result<(), CliError> {
     if problems.is_empty() { Ok(()) } else { Err(CliError::Failed(problems.join("; "))) }
 }
 
-async fn once(args: &FollowArgs, entries: &[Entry]) -> Result<(), CliError> {
+async fn once(args: &FollowArgs, entries: &[Entry], on_done: impl FnMut(usize)) -> Result<(), CliError> {
     let (values, token_file) = args.mesh.connect_or_warn().await?;
     let followers = followers(args, entries, &values)?;
-    Follower::run_once(&followers).await.map_err(|error| explain(error, &token_file))
+    Follower::run_once(&followers, on_done).await.map_err(|error| explain(error, &token_file))
 }
 
 fn followers(args: &FollowArgs, entries: &[Entry], values: &Values) -> Result<Vec<Follower>, CliError> {

@@ -3,10 +3,9 @@
 use std::fs;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use overlay_tests::files::replace;
 use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
-use overlay_tests::status::report;
 use overlay_tests::trust::{Authority, leaf_params};
 use overlay_tests::wait::{self, Poll};
 use overlay_tests::{http, profile};
@@ -61,9 +60,7 @@ impl Target {
 
     /// Ids of the sessions between the two daemons, as the first one reports them.
     fn peer_sessions(&self) -> Result<Vec<u64>> {
-        let status = report(&self.daemons[0].socket, None)?;
-        let sessions = status["sessions"].as_array().context("no sessions")?;
-        Ok(sessions.iter().filter(|s| s["kind"] == "peer").filter_map(|s| s["id"].as_u64()).collect())
+        self.daemons[0].peer_sessions()
     }
 
     /// Replaces the certificates, which must not end the session. When both daemons dialed at the same time,
@@ -101,10 +98,10 @@ fn a_session_ends_when_its_ca_leaves_the_trust_bundle() -> Result<()> {
     let next = Authority::new()?;
     let [certificate, key] = leaf(&next, Duration::from_secs(3_600))?;
     let old_bundle = target.trust_bundle()?;
-    let first = target.peer_sessions()?;
+    let first = [target.mesh.lasting_session(&target.daemons[0], &target.daemons[1])?];
     target.write_trust(&[("ca.crt", &format!("{old_bundle}{}", next.ca_pem()))])?;
     target.write_trust(&[("tls.crt", &certificate), ("tls.key", &key)])?;
-    ensure!(target.peer_sessions()? == first, "the session ended too early");
+    assert_eq!(target.peer_sessions()?, first, "the session ended too early");
     target.write_trust(&[("ca.crt", next.ca_pem())])?;
     target.wait_for_successor(&first)?;
     target.deliver("by the next CA")

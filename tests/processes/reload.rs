@@ -6,10 +6,8 @@ use anyhow::{Context, Result, ensure};
 use overlay_protocol::config::Profile;
 use overlay_tests::files::replace;
 use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
-use overlay_tests::status::report;
 use overlay_tests::{http, on_both_profiles, profile, programs, wait};
 use rustix::process::{Signal, kill_process};
-use serde_json::Value;
 
 on_both_profiles!(
     limits_change_and_no_session_ends,
@@ -47,39 +45,6 @@ impl Target {
         replace(&path, text.replace(from, to))
     }
 
-    /// The hash of the running `config` or `peers`, from `/readyz`.
-    fn running_hash(&self, which: &str) -> Result<String> {
-        let body: Value = serde_json::from_str(&http::get(self.daemon.admin, "/readyz")?.body)?;
-        Ok(body[which].as_str().with_context(|| format!("no {which} in {body}"))?.to_owned())
-    }
-
-    fn wait_for_change(&self, which: &str, old: &str) -> Result<()> {
-        wait::until_true(&format!("another {which} to run"), || Ok(self.running_hash(which)? != old))
-    }
-
-    /// The id of the newest session with the peer.
-    fn peer_session(&self) -> Result<u64> {
-        let status = report(&self.daemon.socket, None)?;
-        let sessions = status["sessions"].as_array().context("no sessions")?;
-        let with_peer = sessions.iter().filter(|session| session["kind"] == "peer");
-        with_peer.filter_map(|session| session["id"].as_u64()).max().context("no peer")
-    }
-
-    /// Returns the id of a session with the peer that nothing will replace.
-    ///
-    /// Both daemons dial when they start, and the slower dial may replace the first session at any time. So this daemon
-    /// gets an address at which nothing listens, and the peer starts again.
-    fn lasting_peer_session(&self) -> Result<u64> {
-        let path = self.daemon.file("peers-two-0.toml");
-        let text = fs::read_to_string(&path)?;
-        let old = self.running_hash("peers")?;
-        replace(&path, text.replace(&self.peer.address.to_string(), "127.0.0.1:1"))?;
-        self.wait_for_change("peers", &old)?;
-
-        self.mesh.restart_daemon(&self.peer, Signal::KILL)?;
-        self.peer_session()
-    }
-
     fn failed_reloads(&self) -> Result<f64> {
         http::sample(&self.daemon.metrics()?, "overlay_config_reloads_total", "result=\"failed\"")
     }
@@ -91,8 +56,8 @@ impl Target {
 
 fn limits_change_and_no_session_ends(profile: Profile) -> Result<()> {
     let target = Target::start(profile)?;
-    let old = target.running_hash("config")?;
-    let session = target.lasting_peer_session()?;
+    let old = target.daemon.running_hash("config")?;
+    let session = target.mesh.lasting_session(&target.daemon, &target.peer)?;
     let rate = match profile {
         Profile::Micronode => 200,
         Profile::Macronode => 500,
@@ -102,7 +67,7 @@ fn limits_change_and_no_session_ends(profile: Profile) -> Result<()> {
     let two_lines = target.mesh.folder().join("lines");
     fs::write(&two_lines, "a\nb\n")?;
     wait::until_true("both changes to take effect", || {
-        let hash = target.running_hash("config")?;
+        let hash = target.daemon.running_hash("config")?;
         // The second message is now above the rate.
         let mut publish = programs::daemon()?;
         publish.args(["pub", "t", "--lines", "--socket"]).arg(&target.daemon.socket);
@@ -113,7 +78,7 @@ fn limits_change_and_no_session_ends(profile: Profile) -> Result<()> {
     })?;
     let running = target.daemon.metrics()?.matches("overlay_config_info{").count();
     ensure!(running == 1, "{running} configurations are reported");
-    ensure!(target.peer_session()? == session, "the session with the peer ended");
+    ensure!(target.daemon.peer_sessions()?.into_iter().max() == Some(session), "the session with the peer ended");
     Ok(())
 }
 
@@ -123,7 +88,7 @@ fn a_removed_peer_drains_and_can_return(profile: Profile) -> Result<()> {
     let path = target.daemon.file("peers-two-0.toml");
     let text = fs::read_to_string(&path)?;
     let without_peers = text.split("[[peer]]").next().context("a peers file")?;
-    let old = target.running_hash("peers")?;
+    let old = target.daemon.running_hash("peers")?;
     let has_series = || anyhow::Ok(target.daemon.metrics()?.contains("overlay_inflight{peer=\"two-1\""));
     let has_peers = |count: u32| {
         let body = http::get(target.daemon.admin, "/readyz")?.body;
@@ -131,50 +96,50 @@ fn a_removed_peer_drains_and_can_return(profile: Profile) -> Result<()> {
     };
     ensure!(has_series()?);
     replace(&path, without_peers)?;
-    target.wait_for_change("peers", &old)?;
+    target.daemon.wait_for_change("peers", &old)?;
     ensure!(!has_series()?, "the removed peer still has metrics");
     wait::until_true("the removed peer to be a peer no more", || has_peers(0))?;
 
     replace(&path, &text)?;
     wait::until_true("the peer to return", || {
-        Ok(target.running_hash("peers")? == old && has_series()? && has_peers(1)?)
+        Ok(target.daemon.running_hash("peers")? == old && has_series()? && has_peers(1)?)
     })
 }
 
 /// SIGHUP reads the files again and counts the same failure once more.
 fn settings_that_need_a_restart_are_counted_once(profile: Profile) -> Result<()> {
     let target = Target::start(profile)?;
-    let old = target.running_hash("config")?;
-    let session = target.lasting_peer_session()?;
+    let old = target.daemon.running_hash("config")?;
+    let session = target.mesh.lasting_session(&target.daemon, &target.peer)?;
     target.edit_config("delay_ms = 0", "delay_ms = 7")?;
     target.wait_for_failed_reloads(1.0)?;
-    ensure!(target.running_hash("config")? == old, "a setting that needs a restart is reported as running");
+    ensure!(target.daemon.running_hash("config")? == old, "a setting that needs a restart is reported as running");
     target.edit_config("delay_ms = 7", "delay_ms = 8")?;
     target.wait_for_failed_reloads(2.0)?;
     target.edit_config("fanout = 6", "fanout = 0")?;
     target.wait_for_failed_reloads(3.0)?;
-    ensure!(target.running_hash("config")? == old, "an invalid file is reported as running");
+    ensure!(target.daemon.running_hash("config")? == old, "an invalid file is reported as running");
     kill_process(target.mesh.process_of(&target.daemon)?, Signal::HUP)?;
     target.wait_for_failed_reloads(4.0)?;
-    ensure!(target.peer_session()? == session, "the session with the peer ended");
+    ensure!(target.daemon.peer_sessions()?.into_iter().max() == Some(session), "the session with the peer ended");
 
     // A live setting takes effect beside one that needs a restart.
     target.edit_config("fanout = 0", "fanout = 3")?;
-    target.wait_for_change("config", &old)?;
+    target.daemon.wait_for_change("config", &old)?;
     target.wait_for_failed_reloads(5.0)
 }
 
 fn a_policy_without_keys_is_not_reported_as_running(profile: Profile) -> Result<()> {
     let target = Target::start(profile)?;
-    let old = target.running_hash("config")?;
+    let old = target.daemon.running_hash("config")?;
     let key = target.daemon.file("trust/tls.key");
     let text = fs::read_to_string(&key)?;
     fs::write(&key, "broken")?;
     target.edit_config("RequireHybrid", "PreferHybrid")?;
     target.wait_for_failed_reloads(1.0)?;
-    ensure!(target.running_hash("config")? == old, "a policy without keys is reported as running");
+    ensure!(target.daemon.running_hash("config")? == old, "a policy without keys is reported as running");
     fs::write(&key, text)?;
-    target.wait_for_change("config", &old)
+    target.daemon.wait_for_change("config", &old)
 }
 
 /// A daemon that listens or dials over QUIC rejects any other key exchange policy, and names the field.
@@ -182,12 +147,12 @@ fn a_policy_without_keys_is_not_reported_as_running(profile: Profile) -> Result<
 fn quic_requires_the_hybrid_key_exchange() -> Result<()> {
     let quic = ", transports: {quic: {enabled: true}}, peers: {transport: QUIC}";
     let target = Target::start_with(profile::primary(), quic)?;
-    let old = target.running_hash("config")?;
+    let old = target.daemon.running_hash("config")?;
     target.edit_config("\"RequireHybrid\"", "\"PreferHybrid\"")?;
     wait::until_true("the new policy to be rejected", || Ok(target.failed_reloads()? > 0.0))?;
     let reason = "tls.key_exchange: must be RequireHybrid with overlay.listen_quic";
     wait::until_true("the log to say why", || Ok(target.mesh.operator.log().contains(reason)))?;
-    ensure!(target.running_hash("config")? == old, "the new policy is reported as running");
+    ensure!(target.daemon.running_hash("config")? == old, "the new policy is reported as running");
 
     let check = || {
         let mut command = programs::daemon()?;

@@ -54,6 +54,34 @@ impl Daemon {
         Ok(crate::http::get(self.admin, "/metrics")?.body)
     }
 
+    /// The hash of the running `config` or `peers`, from `/readyz`.
+    ///
+    /// # Errors
+    /// The admin server does not answer, or names no such hash.
+    pub fn running_hash(&self, which: &str) -> Result<String> {
+        let body: Value = serde_json::from_str(&crate::http::get(self.admin, "/readyz")?.body)?;
+        Ok(body[which].as_str().with_context(|| format!("no {which} in {body}"))?.to_owned())
+    }
+
+    /// Waits until the [hash](Self::running_hash) of `which` is no longer `old`.
+    ///
+    /// # Errors
+    /// That does not happen.
+    pub fn wait_for_change(&self, which: &str, old: &str) -> Result<()> {
+        wait::until_true(&format!("another {which} to run"), || Ok(self.running_hash(which)? != old))
+    }
+
+    /// The ids of its sessions with peers. A newer session has a higher id.
+    ///
+    /// # Errors
+    /// The daemon does not answer.
+    pub fn peer_sessions(&self) -> Result<Vec<u64>> {
+        let status = crate::status::report(&self.socket, None)?;
+        let sessions = status["sessions"].as_array().context("no sessions")?;
+        let with_peers = sessions.iter().filter(|session| session["kind"] == "peer");
+        Ok(with_peers.filter_map(|session| session["id"].as_u64()).collect())
+    }
+
     /// Whether `/readyz` answers 200. Wait for it, never assert it.
     pub fn is_ready(&self) -> bool {
         crate::http::get(self.admin, "/readyz").is_ok_and(|answer| answer.status == 200)
@@ -229,6 +257,24 @@ impl Mesh {
         wait::until_true("the daemon to be back", || {
             Ok(self.process_of(daemon).is_ok_and(|new| new != old) && daemon.is_ready())
         })
+    }
+
+    /// Returns the id of a session with `daemon`'s only peer that nothing will replace.
+    ///
+    /// Both daemons dial when they start, and the slower dial may replace the first session at any time. So `daemon`
+    /// gets an address at which nothing listens, and the peer starts again.
+    ///
+    /// # Errors
+    /// The peer does not come back.
+    pub fn lasting_session(&self, daemon: &Daemon, peer: &Daemon) -> Result<u64> {
+        let path = daemon.file(&format!("peers-{}.toml", daemon.name));
+        let text = fs::read_to_string(&path)?;
+        let old = daemon.running_hash("peers")?;
+        crate::files::replace(&path, text.replace(&peer.address.to_string(), "127.0.0.1:1"))?;
+        daemon.wait_for_change("peers", &old)?;
+
+        self.restart_daemon(peer, Signal::KILL)?;
+        daemon.peer_sessions()?.into_iter().max().context("no peer")
     }
 
     /// Replaces the manifest of a mesh that runs.

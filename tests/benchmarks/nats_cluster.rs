@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use overlay_tests::control_plane::free_ports;
 use overlay_tests::network::{Host, Network};
+use overlay_tests::ports::free_ports;
 use overlay_tests::tls_options::TlsOptions;
 use overlay_tests::trust::Authority;
 use overlay_tests::wait::{DEADLINE, now};

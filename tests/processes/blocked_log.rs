@@ -9,9 +9,9 @@ use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Result, ensure};
-use overlay_tests::control_plane::free_ports;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::local_mesh::{Mesh, one_mesh, runtime_folder};
+use overlay_tests::ports::free_ports;
 use overlay_tests::process::Process;
 use overlay_tests::{files, http, profile, programs, wait};
 

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use overlay_tests::control_plane::free_ports;
+use overlay_tests::ports::free_ports;
 use overlay_tests::process::Process;
 use overlay_tests::programs;
 

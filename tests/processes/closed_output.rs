@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use overlay_tests::control_plane::free_ports;
 use overlay_tests::local_mesh::{Mesh, one_mesh, runtime_folder};
+use overlay_tests::ports::free_ports;
 use overlay_tests::process::Process;
 use overlay_tests::wait::{self, Poll};
 use overlay_tests::{http, profile, programs};

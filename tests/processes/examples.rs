@@ -6,8 +6,8 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use overlay_tests::control_plane::free_ports;
 use overlay_tests::local_mesh::{self, Daemon, Mesh, one_mesh};
+use overlay_tests::ports::free_ports;
 use overlay_tests::process::Process;
 use overlay_tests::wait::{self, Poll};
 use overlay_tests::{manual, objects, profile, programs, status};

@@ -4,8 +4,8 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use overlay_tests::control_plane::free_ports;
 use overlay_tests::manual::{self, Shell, Step};
+use overlay_tests::ports::free_ports;
 use overlay_tests::process::Process;
 use overlay_tests::wait::{self, Poll};
 use overlay_tests::{local_mesh, programs};

@@ -6,9 +6,9 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use overlay_tests::cases::Suite;
-use overlay_tests::control_plane::free_ports;
 use overlay_tests::local_mesh::Mesh;
 use overlay_tests::objects::output;
+use overlay_tests::ports::free_ports;
 use overlay_tests::process::Process;
 use overlay_tests::{http, programs, wait};
 

@@ -2,7 +2,7 @@
 //! authorization. It has neither a scheduler nor a kubelet: pods are created and never run.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddrV4, TcpListener};
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -12,6 +12,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::kubectl::Kubectl;
+use crate::ports::free_ports;
 use crate::process::Process;
 use crate::programs::{Kubernetes, Parts};
 use crate::wait::{self, Poll};
@@ -304,19 +305,6 @@ impl Identity<'_> {
 /// Standard base64.
 fn base64(text: &str) -> serde_json::Value {
     json!(STANDARD.encode(text))
-}
-
-/// Finds distinct free ports on loopback.
-pub fn free_ports<const N: usize>() -> Result<[u16; N]> {
-    let mut held = Vec::with_capacity(N);
-    for _ in 0..N {
-        held.push(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?);
-    }
-    let mut ports = [0; N];
-    for (port, listener) in ports.iter_mut().zip(&held) {
-        *port = listener.local_addr()?.port();
-    }
-    Ok(ports)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ pub mod programs;
 pub mod sanitizer;
 pub mod files;
 pub mod process;
+pub mod ports;
 pub mod network;
 pub mod nginx;
 pub mod http;

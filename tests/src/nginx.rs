@@ -1,11 +1,12 @@
 //! nginx with one process and one server.
 
 use std::fs;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::Path;
 
 use anyhow::{Context, Result};
 
+use crate::ports::free_ports;
 use crate::process::Process;
 use crate::wait;
 
@@ -14,7 +15,8 @@ use crate::wait;
 /// # Errors
 /// nginx is not installed, or refuses the configuration.
 pub fn start(folder: &Path, server: impl FnOnce(SocketAddr) -> String) -> Result<(Process, SocketAddr)> {
-    let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+    let [port] = free_ports()?;
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let temporary =
         ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path temp;")).concat();
     let config = format!(

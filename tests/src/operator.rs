@@ -8,9 +8,10 @@ use std::process::{Command, ExitStatus};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
-use crate::control_plane::{ControlPlane, free_ports};
+use crate::control_plane::ControlPlane;
 use crate::http;
 use crate::kubectl::Kubectl;
+use crate::ports::free_ports;
 use crate::process::Process;
 use crate::programs;
 use crate::wait::{self, Poll};

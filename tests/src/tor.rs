@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
 
-use crate::control_plane::free_ports;
+use crate::ports::free_ports;
 use crate::process::Process;
 use crate::programs;
 use crate::wait::{self, Poll};

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use overlay_tests::control_plane::free_ports;
+use overlay_tests::ports::free_ports;
 use overlay_tests::process::Process;
 use overlay_tests::wait::{self, Poll};
 use overlay_tests::{nginx, programs};

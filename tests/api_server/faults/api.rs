@@ -4,8 +4,9 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::{Result, ensure};
-use overlay_tests::control_plane::{ControlPlane, free_ports};
+use overlay_tests::control_plane::ControlPlane;
 use overlay_tests::kubectl::Kubectl;
+use overlay_tests::ports::free_ports;
 use overlay_tests::process::Process;
 use overlay_tests::{http, wait};
 use serde_json::Value;

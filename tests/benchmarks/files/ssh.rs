@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use overlay_tests::control_plane::free_ports;
+use overlay_tests::ports::free_ports;
 use overlay_tests::process::Process;
 use overlay_tests::{objects, programs, wait};
 use tempfile::TempDir;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use h2::client::SendRequest;
-use overlay_tests::control_plane::free_ports;
+use overlay_tests::ports::free_ports;
 use overlay_tests::process::Process;
 use overlay_tests::programs::{Kubernetes, Parts};
 use overlay_tests::{http, local_mesh, wait};

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 
-use overlay_tests::control_plane::free_ports;
 use overlay_tests::http;
+use overlay_tests::ports::free_ports;
 use serde_json::json;
 
 use super::*;

@@ -7,8 +7,8 @@ use std::thread;
 use overlay_client::Client;
 use overlay_files::Log;
 use overlay_files::source::{Input, Snapshot, Source, SyncError};
-use overlay_tests::control_plane::free_ports;
 use overlay_tests::local_mesh;
+use overlay_tests::ports::free_ports;
 use rustix::process::{Signal, kill_process};
 
 use super::*;

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use overlay_tests::control_plane::free_ports;
 use overlay_tests::http;
+use overlay_tests::ports::free_ports;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! A remote sidecar behind HAProxy, which passes TLS through.
 
-use overlay_tests::control_plane::free_ports;
 use overlay_tests::daemon::Daemon;
+use overlay_tests::ports::free_ports;
 use overlay_tests::trust::leaf_params;
 
 use super::*;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use overlay_tests::control_plane::free_ports;
+use overlay_tests::ports::free_ports;
 use overlay_tests::process::Process;
 use overlay_tests::programs::built;
 use overlay_tests::wait::{self, Poll};

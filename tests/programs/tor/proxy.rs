@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
 use overlay_protocol::config::{LogLevel, Profile};
-use overlay_tests::control_plane::free_ports;
 use overlay_tests::daemon::Daemon;
+use overlay_tests::ports::free_ports;
 use overlay_tests::wait::{self, Poll};
 
 use super::world::{LATE, NAMES, World};

@@ -227,9 +227,16 @@ impl Follower {
         };
         // After a failure, the others go on until none has a turn. Ending one in its turn would leave a version in
         // place that the program has not seen, or has refused.
+        let finish_others = async {
+            while let Some(result) = runs.next().await {
+                if let Ok(index) = result {
+                    on_done(index);
+                }
+            }
+        };
         tokio::select! {
             _all_taken = join_all(all_turns.iter().map(Turns::take)) => {}
-            _all_ended = runs.count() => {}
+            () = finish_others => {}
         }
         ended
     }

@@ -273,8 +273,14 @@ impl Mesh {
         crate::files::replace(&path, text.replace(&peer.address.to_string(), "127.0.0.1:1"))?;
         daemon.wait_for_change("peers", &old)?;
 
+        let earlier = daemon.peer_sessions()?;
         self.restart_daemon(peer, Signal::KILL)?;
-        daemon.peer_sessions()?.into_iter().max().context("no peer")
+        wait::until("one new session with the peer", || {
+            Ok(match daemon.peer_sessions()?.as_slice() {
+                [id] if !earlier.contains(id) => Poll::Ready(*id),
+                others => Poll::Pending(format!("{others:?}")),
+            })
+        })
     }
 
     /// Replaces the manifest of a mesh that runs.

@@ -70,7 +70,7 @@ mod reporter;
 
 use futures::future::{join_all, try_join_all};
 use futures::stream::FuturesUnordered;
-use futures::{StreamExt, TryFutureExt};
+use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use overlay_client::Values;
 use tokio_util::sync::CancellationToken;
 
@@ -199,7 +199,7 @@ impl Follower {
         groups
     }
 
-    /// The index of the first of `followers` that notifies this follower's program. All that do share its `Turns`.
+    /// The index of the first of `followers` that notifies this follower's program. The others use its `Turns`.
     fn first_of_program<'a>(&self, followers: impl IntoIterator<Item = &'a Self>) -> Option<usize> {
         let reload = self.options.reload.as_ref()?;
         followers.into_iter().position(|other| other.options.reload.as_ref() == Some(reload))
@@ -211,32 +211,20 @@ impl Follower {
     ///
     /// # Errors
     /// As [`Self::run`], or a version is refused. The other followers may then lack their versions.
-    pub async fn run_once(followers: &[Self], mut on_done: impl FnMut(usize)) -> Result<(), FollowError> {
+    pub async fn run_once(followers: &[Self], on_done: impl FnMut(usize)) -> Result<(), FollowError> {
         let all_turns: Vec<Turns> = followers.iter().map(|_| Turns::new()).collect();
-        let mut runs = FuturesUnordered::new();
+        let runs = FuturesUnordered::new();
         for (index, follower) in followers.iter().enumerate() {
             let turns = &all_turns[follower.first_of_program(followers).unwrap_or(index)];
             runs.push(follower.run_without_report(turns).map_ok(move |()| index));
         }
-        let ended = loop {
-            match runs.next().await {
-                Some(Ok(index)) => on_done(index),
-                Some(Err(error)) => break Err(error),
-                None => break Ok(()),
-            }
-        };
+        let mut results = runs.map_ok(on_done);
+        let ended = results.by_ref().try_collect().await;
         // After a failure, the others go on until none has a turn. Ending one in its turn would leave a version in
         // place that the program has not seen, or has refused.
-        let finish_others = async {
-            while let Some(result) = runs.next().await {
-                if let Ok(index) = result {
-                    on_done(index);
-                }
-            }
-        };
         tokio::select! {
             _all_taken = join_all(all_turns.iter().map(Turns::take)) => {}
-            () = finish_others => {}
+            _all_ended = results.count() => {}
         }
         ended
     }

@@ -1,7 +1,7 @@
 # Builds the images of both programs:
 #
-#   docker build -f deploy/Dockerfile --target overlay-operator -t registry.example.org/overlay-operator:0.12.0 .
-#   docker build -f deploy/Dockerfile --target overlay-daemon   -t registry.example.org/overlay-daemon:0.12.0 .
+#   docker build -f deploy/Dockerfile --target overlay-operator -t registry.example.org/overlay-operator:0.13.0 .
+#   docker build -f deploy/Dockerfile --target overlay-daemon   -t registry.example.org/overlay-daemon:0.13.0 .
 #
 # Each contains its program and the shared libraries (see deploy/rootfs), and runs as a user that is not root. The
 # operator's image also has the daemon, for `overlay-operator local`. The daemon's image also has /static/overlay-daemon,

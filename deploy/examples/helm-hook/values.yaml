@@ -2,4 +2,4 @@
 configMap: ""
 
 # The operator's image. Use the version that your cluster runs.
-image: registry.invalid/rustyonions/overlay-operator:0.12.0
+image: registry.invalid/rustyonions/overlay-operator:0.13.0

@@ -12,7 +12,7 @@ spec:
       # The replica starts once it has a model.
       initContainers:
         - name: first-model
-          image: registry.invalid/rustyonions/overlay-daemon:0.12.0
+          image: registry.invalid/rustyonions/overlay-daemon:0.13.0
           args: [value, follow, models/prod, /model/live/, --keep-previous, --once]
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts: [{name: model, mountPath: /model}]
@@ -24,7 +24,7 @@ spec:
           # The follower keeps its downloads beside this folder, where the replica doesn't see them.
           volumeMounts: [{name: app, mountPath: /app}, {name: model, mountPath: /model, subPath: live, readOnly: true}]
         - name: follow
-          image: registry.invalid/rustyonions/overlay-daemon:0.12.0
+          image: registry.invalid/rustyonions/overlay-daemon:0.13.0
           args: [value, follow, models/prod, /model/live/, --keep-previous]
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts: [{name: model, mountPath: /model}]
@@ -44,7 +44,7 @@ spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: sync
-          image: registry.invalid/rustyonions/overlay-daemon:0.12.0
+          image: registry.invalid/rustyonions/overlay-daemon:0.13.0
           args: [value, sync, /original, models/prod, --watch]
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts: [{name: original, mountPath: /original}]

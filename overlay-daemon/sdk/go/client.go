@@ -20,7 +20,7 @@ import (
 )
 
 // Version is the release that this library belongs to.
-const Version = "0.12.0"
+const Version = "0.13.0"
 
 // The same warning is logged only once in this time.
 const warningInterval = time.Minute

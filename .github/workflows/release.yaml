@@ -109,7 +109,7 @@ jobs:
       - uses: actions/checkout@v6
       - uses: azure/setup-helm@v5
         with:
-          version: v4.2.0
+          version: v4.3.3
       - uses: actions/setup-python@v6
         with:
           python-version: "3.15"
@@ -151,7 +151,7 @@ jobs:
       - uses: actions/checkout@v6
       - uses: azure/setup-helm@v5
         with:
-          version: v4.2.0
+          version: v4.3.3
       - uses: sigstore/cosign-installer@v4.1.2
       - uses: actions/download-artifact@v7
         with:

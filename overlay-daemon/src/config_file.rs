@@ -89,7 +89,7 @@ fn read(path: &Path) -> Result<String, FileError> {
 mod tests {
     use super::*;
 
-    /// The operator of 0.11 leaves such files in the volume of a pod that is upgraded.
+    /// Operators up to 0.11 write such files, and people have copied them.
     #[test]
     fn the_newest_file_beside_the_named_one_is_read() {
         let folder = tempfile::tempdir().unwrap();

@@ -3,13 +3,14 @@
 //! [`convert`] runs whenever a status is parsed, so that all other code sees only today's form. The chart's admission
 //! policy reads the raw status, and has its own rules in `_pending.tpl`.
 
-use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::JSONSchemaProps;
-
 use super::availability::DaemonLoss;
 use super::files::FileMount;
 use super::findings::{Finding, FindingKind};
 use super::status::{ApplicationFiles, OverlayNodeStatus, UNOBSERVED};
+use super::versions::minor_version;
 
+/// The first version that writes `status.findings`.
+const FIRST_WITH_FINDINGS: (u32, u32) = (0, 12);
 /// How the message of a partition begins in the condition `Degraded`, up to version 0.11.
 const PARTITION_HEADLINE: &str = "the mesh is partitioned";
 /// How the other findings begin, up to version 0.11. Each is a warning, or a part of the condition `ValuesReady`.
@@ -33,8 +34,8 @@ pub(super) fn convert(status: &mut OverlayNodeStatus) {
     }
     infer_applied_generation(status);
     infer_loss(status);
-    // The version of the writer can't decide this: the CRD of 0.11 prunes the findings of a later operator too.
-    if status.findings.is_empty() {
+    let writer = status.versions.as_ref().and_then(|versions| minor_version(&versions.operator));
+    if status.findings.is_empty() && writer.is_none_or(|writer| writer < FIRST_WITH_FINDINGS) {
         status.findings = findings_in_messages(status);
     }
 }
@@ -95,27 +96,6 @@ impl ApplicationFiles {
     pub(crate) fn recorded_list(&self) -> Option<&[FileMount]> {
         (!self.spec.is_empty()).then_some(&self.spec)
     }
-}
-
-/// Adds the members that only the operator of 0.11 writes to the schema of the `status`.
-///
-/// helm replaces the CRD while that operator still runs, and the API server refuses an apply with an undeclared member.
-pub(super) fn declare_retired_members(status: &mut JSONSchemaProps) {
-    declare(status, &[], "oldestDaemon", "string");
-    declare(status, &["effective", "limits"], "maxHops", "integer");
-}
-
-fn declare(status: &mut JSONSchemaProps, parents: &[&str], name: &str, type_: &str) {
-    let mut object = status;
-    for parent in parents {
-        object = object.properties.get_or_insert_default().entry((*parent).to_owned()).or_default();
-    }
-    let member = JSONSchemaProps {
-        type_: Some(type_.to_owned()),
-        description: Some("Unused. Only an operator of version 0.11 or earlier writes it.".to_owned()),
-        ..JSONSchemaProps::default()
-    };
-    object.properties.get_or_insert_default().insert(name.to_owned(), member);
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Major and minor number of the oldest daemons, sidecars and clients that work with this operator.
-const OLDEST_SUPPORTED: (u32, u32) = (0, 11);
+const OLDEST_SUPPORTED: (u32, u32) = (0, 12);
 
 /// Which versions may run together.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -24,7 +24,7 @@ impl Versions {
         Self { operator: env!("CARGO_PKG_VERSION").to_owned(), compatible }
     }
 
-    /// The oldest minor version that works with this operator, such as `0.11`.
+    /// The oldest minor version that works with this operator, such as `0.12`.
     pub(crate) fn oldest_supported() -> String {
         let (major, minor) = OLDEST_SUPPORTED;
         format!("{major}.{minor}")

@@ -209,12 +209,11 @@ const CASES: &[Case<World>] = &[
     ("operations_meshes_are_upgraded_in_turn", operations::meshes_are_upgraded_in_turn),
     ("releases_their_values_render_the_same_chart", releases::their_values_render_the_same_chart),
     ("releases_their_statuses_are_read", releases::their_statuses_are_read),
-    ("releases_findings_outlast_the_crd_of_0_11", releases::findings_outlast_the_crd_of_0_11),
     (
         "releases_secrets_and_configuration_of_0_1_are_converted",
         releases::secrets_and_configuration_of_0_1_are_converted,
     ),
-    ("releases_a_daemon_before_0_11_stalls_its_mesh", releases::a_daemon_before_0_11_stalls_its_mesh),
+    ("releases_a_daemon_before_0_12_stalls_its_mesh", releases::a_daemon_before_0_12_stalls_its_mesh),
     ("releases_a_budget_of_an_administrator_stays", releases::a_budget_of_an_administrator_stays),
     ("installation_metrics_name_a_mesh_that_is_not_ready", installation::metrics_name_a_mesh_that_is_not_ready),
     ("installation_a_second_one_does_not_run", installation::a_second_one_does_not_run),

@@ -7,7 +7,6 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use overlay_tests::operator::helm;
 use overlay_tests::programs::{self, recorded, releases, repository};
-use overlay_tests::wait;
 use serde_json::{Value, json};
 
 use super::fake_daemon::FakeDaemon;
@@ -71,71 +70,30 @@ pub(crate) fn their_statuses_are_read(world: &World) -> Result<()> {
     Ok(())
 }
 
-pub(crate) fn a_daemon_before_0_11_stalls_its_mesh(world: &World) -> Result<()> {
+pub(crate) fn a_daemon_before_0_12_stalls_its_mesh(world: &World) -> Result<()> {
     let namespace = "too-old";
     let edit =
         |level: &str| world.apply_node(namespace, "mesh", &format!("{{replicas: 1, logging: {{level: {level}}}}}"));
     edit("info")?;
     let before = world.settled(namespace, "mesh")?;
 
-    FakeDaemon { version: "0.10.0", metrics: "" }.run(world, namespace, "mesh-0", || {
+    FakeDaemon { version: "0.11.0", metrics: "" }.run(world, namespace, "mesh-0", || {
         world.admin().run(&["delete", "-n", namespace, "secret", "mesh-token"])?;
         let node = edit("debug")?;
         let stalled = find_condition(&node, "Stalled").context("no condition")?;
         let is_refused = stalled["status"] == "True" && stalled["reason"] == "DaemonTooOld";
-        ensure!(is_refused && stalled["message"].to_string().contains("upgrade to 0.11 first"), "{stalled}");
+        ensure!(is_refused && stalled["message"].to_string().contains("upgrade to 0.12 first"), "{stalled}");
         let after = world.children(namespace, "mesh")?;
         ensure!(after["ConfigMap/mesh-config"] == before["ConfigMap/mesh-config"], "the edit is applied");
         ensure!(after.contains_key("Secret/mesh-token"), "the tokens are not renewed");
         Ok(())
     })?;
-    FakeDaemon { version: "0.11.0", metrics: "" }.run(world, namespace, "mesh-0", || {
+    FakeDaemon { version: "0.12.0", metrics: "" }.run(world, namespace, "mesh-0", || {
         let node = edit("warn")?;
         ensure!(node["status"]["appliedGeneration"] == node["metadata"]["generation"], "{}", node["status"]);
         Ok(())
     })?;
     world.admin().run(&["delete", "-n", namespace, "overlaynode", "mesh"]).map(drop)
-}
-
-/// A rollback replaces the CRD while this operator still runs. On a control plane of its own, because all meshes share it.
-pub(crate) fn findings_outlast_the_crd_of_0_11(_: &World) -> Result<()> {
-    const CRD: &str = "crd/overlaynodes.overlay.rustyonions.io";
-    const FINDINGS: &str = "/spec/versions/0/schema/openAPIV3Schema/properties/status/properties/findings";
-    let world = &World::start()?;
-    let namespace = "findings";
-    // Each edit makes the operator poll the daemon, and write the status.
-    let edit =
-        |level: &str| world.apply_node(namespace, "mesh", &format!("{{replicas: 1, logging: {{level: {level}}}}}"));
-    let kinds = |node: &Value| -> Vec<Value> {
-        node["status"]["findings"].as_array().into_iter().flatten().map(|finding| finding["kind"].clone()).collect()
-    };
-    let daemon = |metrics| FakeDaemon { version: env!("CARGO_PKG_VERSION"), metrics };
-    edit("info")?;
-    world.settled(namespace, "mesh")?;
-    daemon("overlay_values_full 1").run(world, namespace, "mesh-0", || {
-        let node = edit("debug")?;
-        ensure!(kinds(&node) == ["ValuesFull"], "{}", node["status"]);
-        Ok(())
-    })?;
-
-    let crd: Value = serde_json::from_str(&world.admin().run(&["get", CRD, "-o", "json"])?)?;
-    let patch_crd =
-        |change: Value| world.admin().run(&["patch", CRD, "--type=json", "-p", &json!([change]).to_string()]);
-    patch_crd(json!({ "op": "remove", "path": FINDINGS }))?;
-    world.node_where(namespace, "mesh", "pruned findings", |node| kinds(node).is_empty())?;
-    daemon("overlay_values_full 1\noverlay_values_wrong_clock 1").run(world, namespace, "mesh-0", || {
-        let node = edit("warn")?;
-        let message = find_condition(&node, "ValuesReady").context("no condition")?["message"].to_string();
-        ensure!(message.contains("is full") && message.contains("its clock"), "{message}");
-        Ok(())
-    })?;
-
-    // No daemon answers any more, so only the messages have the findings.
-    patch_crd(json!({ "op": "add", "path": FINDINGS, "value": crd.pointer(FINDINGS) }))?;
-    let mut levels = ["error", "info"].into_iter().cycle();
-    wait::until_true("both findings", || {
-        Ok(kinds(&edit(levels.next().unwrap_or_default())?) == ["ValuesFull", "WrongClock"])
-    })
 }
 
 /// The operator of 0.11 has kept such a mesh in the forms of 0.1, and added further files beside them.

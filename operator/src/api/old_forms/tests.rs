@@ -105,9 +105,10 @@ fn typed_findings_do_not_depend_on_their_words() {
 }
 
 #[test]
-fn the_schema_declares_what_the_operator_of_0_11_writes() {
-    let status =
-        &crate::api::crd_json().unwrap()["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["status"];
-    assert_eq!(status["properties"]["oldestDaemon"]["type"], "string");
-    assert_eq!(status["properties"]["effective"]["properties"]["limits"]["properties"]["maxHops"]["type"], "integer");
+fn only_the_messages_of_earlier_operators_are_read() {
+    for (operator, count) in [("0.11.0", 1), ("0.12.0", 0)] {
+        let versions = json!({ "operator": operator, "compatible": "" });
+        let status = read(json!({ "warnings": ["links are missing"], "versions": versions }));
+        assert_eq!(status.findings.len(), count, "{operator}");
+    }
 }

@@ -102,7 +102,7 @@ impl<'a> DesiredMesh<'a> {
         // The next reconciliation learns from this annotation which of the added daemons have yet to join.
         growth::annotate(&mut objects.stateful_set, self.mesh.first_newcomer);
         if self.mesh.has_zone_rule {
-            zones::rule::annotate(&mut objects.stateful_set, self.mesh.image);
+            zones::rule::annotate(&mut objects.stateful_set);
         }
         template_record::annotate(&mut objects.stateful_set);
         Ok(objects)

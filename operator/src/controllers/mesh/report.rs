@@ -15,7 +15,7 @@ use super::poll::Answers;
 use super::rolling::upgrade;
 use super::status::{Warning, WarningKind, status, status_and_warnings};
 use super::values::{self, ValueState};
-use crate::api::{OverlayNode, OverlayNodeStatus, Upgrade};
+use crate::api::{OverlayNode, Upgrade};
 use crate::build::{self, CopiedSecrets, names};
 use crate::controllers::events::{Events, Notice};
 use crate::controllers::files::FilesStatus;
@@ -23,8 +23,6 @@ use crate::k8s::time::whole_seconds;
 
 /// The most warnings in the status about invalid items of an application's `files`.
 const MAX_NAMED_FILES: usize = 16;
-/// How the API server refuses an apply if the CRD lacks `status.findings`. The response has no other sign of that.
-const UNDECLARED_FINDINGS: &str = ".status.findings: field not declared in schema";
 
 /// Writes the status if it differs from the stored one, and then publishes the events.
 ///
@@ -64,22 +62,9 @@ pub(super) async fn write_status(
         return Ok(());
     }
 
-    apply_status(context, node, status).await?;
+    context.writer.apply_status(node, &status).await?;
     publish_news(&context.writer.events, node, &facts, &warnings).await;
     Ok(())
-}
-
-/// Writes `status`, without its typed findings if the CRD is that of 0.11, as during a rollback.
-///
-/// Otherwise the status would stop changing just when the mesh is in trouble. The messages still have every finding.
-async fn apply_status(context: &Context, node: &OverlayNode, mut status: OverlayNodeStatus) -> Result<(), kube::Error> {
-    match context.writer.apply_status(node, &status).await {
-        Err(kube::Error::Api(refusal)) if refusal.message.contains(UNDECLARED_FINDINGS) => {
-            status.findings.clear();
-            context.writer.apply_status(node, &status).await
-        }
-        other => other,
-    }
 }
 
 /// Publishes new warnings, new troubles of links and values, news about files, and a change of the condition `Ready`.

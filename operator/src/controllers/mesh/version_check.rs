@@ -112,24 +112,24 @@ mod tests {
     }
 
     #[test]
-    fn one_daemon_before_0_11_is_enough_unless_the_user_accepts_a_loss() {
+    fn one_daemon_before_0_12_is_enough_unless_the_user_accepts_a_loss() {
         let node = json!({ "metadata": {}, "spec": {} });
         for (response, version) in [
-            (readyz("0.10.3"), Some("0.10.3")),
+            (readyz("0.11.3"), Some("0.11.3")),
             (readyz("0.2.0"), Some("0.2.0")),
             (r#"{"config": "c"}"#.to_owned(), Some("0.1")),
-            (readyz("0.11.0"), None),
-            (readyz("0.12.0-rc.1"), None),
+            (readyz("0.12.0"), None),
+            (readyz("0.13.0-rc.1"), None),
             (readyz("1.0.0"), None),
             ("{}".to_owned(), None),
             (String::new(), None),
         ] {
-            let expected = version.map(|it| format!("m-1 runs version {it}, which is too old: upgrade to 0.11 first"));
-            let message = refusal(&node, &[&readyz("0.12.0"), &response]);
+            let expected = version.map(|it| format!("m-1 runs version {it}, which is too old: upgrade to 0.12 first"));
+            let message = refusal(&node, &[&readyz("0.13.0"), &response]);
             assert_eq!(message.as_ref().and_then(|it| it.split(", with").next()), expected.as_deref(), "{response}");
         }
         let regardless = json!({ "metadata": {}, "spec": { "stopRegardless": true } });
-        assert_eq!(refusal(&regardless, &[&readyz("0.10.0")]), None);
+        assert_eq!(refusal(&regardless, &[&readyz("0.11.0")]), None);
     }
 
     #[test]
@@ -139,8 +139,8 @@ mod tests {
             "lastTransitionTime": "2027-01-01T00:00:00Z",
         });
         let node = json!({ "metadata": {}, "spec": {}, "status": { "conditions": [stalled] } });
-        assert_eq!(refusal(&node, &[&readyz("0.11.0"), ""]).as_deref(), Some("as before"));
-        assert_eq!(refusal(&node, &[&readyz("0.11.0")]), None);
+        assert_eq!(refusal(&node, &[&readyz("0.12.0"), ""]).as_deref(), Some("as before"));
+        assert_eq!(refusal(&node, &[&readyz("0.12.0")]), None);
         assert_eq!(refusal(&node, &[]), None, "daemons that don't run have nothing to lose");
     }
 
@@ -149,13 +149,13 @@ mod tests {
         let of = |operator| json!({ "versions": { "operator": operator, "compatible": "" } });
         for (status, is_refused) in [
             (json!({ "observedGeneration": 1 }), true),
-            (of("0.10.0"), true),
-            (of("0.11.0"), false),
+            (of("0.11.0"), true),
+            (of("0.12.0"), false),
             (json!({ "observedGeneration": -1 }), false),
         ] {
             let node = json!({ "metadata": {}, "spec": {}, "status": status });
             assert_eq!(refusal(&node, &[""]).is_some(), is_refused, "{status}");
-            assert_eq!(refusal(&node, &[&readyz("0.11.0")]), None, "{status}");
+            assert_eq!(refusal(&node, &[&readyz("0.12.0")]), None, "{status}");
         }
     }
 

@@ -78,8 +78,7 @@ impl ValueReport {
             remembers_since: metrics.value("overlay_values_remembers_since_seconds")?,
             unknown_sources: metrics.value("overlay_value_unknown_sources")?,
             lost_contents: metrics.value("overlay_values_lost_contents")?,
-            // A daemon of 0.11 lacks this one.
-            default_expiry: metrics.value("overlay_values_default_expiry_seconds").unwrap_or(0),
+            default_expiry: metrics.value("overlay_values_default_expiry_seconds")?,
             is_current: metrics.value("overlay_values_current")? == 1,
             has_dropped: metrics.value("overlay_values_full")? == 1,
             has_wrong_clock: metrics.value("overlay_values_wrong_clock")? == 1,

@@ -71,7 +71,7 @@ impl Trouble {
         }
     }
 
-    /// What applications notice. After a rollback, the operator of 0.11 recognises the trouble by these words.
+    /// What applications notice.
     fn effect(self) -> String {
         match self {
             Self::Full => "the room for values is full, so writes are refused".to_owned(),
@@ -104,23 +104,6 @@ impl Trouble {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// It finds a trouble by its whole effect, and takes the time of a loss from there.
-    #[test]
-    fn the_effects_have_the_words_that_the_operator_of_0_11_reads() {
-        for (trouble, effect) in [
-            (Trouble::Full, "the room for values is full, so writes are refused"),
-            (Trouble::WrongClock, "a daemon refuses values, because its clock is far from its peers' clocks"),
-            (
-                Trouble::SourceUnknown,
-                "a prefix of spec.values.sources or configMaps is unknown, so its readers get 503",
-            ),
-            (Trouble::ContentLost, "the content of a large value is lost, so its readers get 503"),
-            (Trouble::Lost(Timestamp::UNIX_EPOCH), "values that were written before 1970-01-01T00:00:00Z may be lost"),
-        ] {
-            assert_eq!(trouble.finding().to_string(), format!("{effect}: {}", trouble.remedy()));
-        }
-    }
 
     #[test]
     fn the_first_end_by_default_is_reported_for_seven_days() {

@@ -27,9 +27,6 @@ pub(super) struct Trial {
     /// How often the canaries of each cohort were replaced in this step.
     #[serde(default)]
     pub(super) losses: BTreeMap<Template, u32>,
-    /// Unused. Without it, an operator of version 0.11 would take the state for damaged after a rollback.
-    #[serde(default)]
-    replacements: u32,
     /// The pods of unlisted templates that are still starting, and have another version than this one.
     #[serde(default)]
     pub(super) starting: BTreeSet<FollowerId>,
@@ -89,7 +86,6 @@ impl Trial {
             passed: 0,
             canaries: BTreeMap::new(),
             losses: BTreeMap::new(),
-            replacements: 0,
             starting: BTreeSet::new(),
             down: None,
             partners: BTreeSet::new(),

@@ -31,7 +31,7 @@ fn after(polls: &[&Snapshot], warnings: &[String]) -> Vec<String> {
         verdicts = history.record(snapshot, now);
         now += Duration::from_secs(30);
     }
-    // The findings are read from the warnings, as the operator of 0.11 does after a rollback.
+    // The status names no version, so its findings are read from the warnings.
     let previous: OverlayNodeStatus = serde_json::from_value(serde_json::json!({ "warnings": warnings })).unwrap();
     verdicts.troubles(Some(&previous)).into_values().map(ToString::to_string).collect()
 }

@@ -39,7 +39,7 @@ impl LinkTrouble {
         }
     }
 
-    /// The first words of its message. After a rollback, the operator of 0.11 recognises the trouble by them.
+    /// The first words of its message.
     pub(crate) fn headline(self) -> &'static str {
         match self {
             Self::Partitioned => "the mesh is partitioned",

@@ -37,10 +37,8 @@ pub(crate) fn next(node: &OverlayNode, set: Option<&StatefulSet>, survey: &ZoneS
 }
 
 /// Records in a newly built StatefulSet that the rule is on. Server-side apply removes an annotation that it lacks.
-///
-/// After a rollback, the operator of 0.11 keeps the rule only if the annotation names the daemons' `image`.
-pub(crate) fn annotate(set: &mut StatefulSet, image: &str) {
-    set.annotations_mut().insert(ANNOTATION.to_owned(), image.to_owned());
+pub(crate) fn annotate(set: &mut StatefulSet) {
+    set.annotations_mut().insert(ANNOTATION.to_owned(), "true".to_owned());
 }
 
 fn is_in_one_zone(survey: &ZoneSurvey) -> bool {

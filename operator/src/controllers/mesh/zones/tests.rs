@@ -9,7 +9,6 @@ use super::*;
 use crate::api::ZoneProtection::{Protected, Unknown, Unprotected};
 use crate::api::{OverlayNode, OverlayNodeStatus};
 
-// The operator of 0.11 reads these words after a rollback.
 const WEAK: &str = "the mesh would not survive the loss of a zone";
 const ENDED: &str = "the mesh no longer survives the loss of a zone";
 
@@ -64,8 +63,8 @@ impl Mesh {
     }
 
     fn is_on(&self, was_on: bool) -> bool {
-        // The operator of 0.11 stores an image in the annotation.
-        let annotations = was_on.then(|| json!({ "overlay.rustyonions.io/exclude-own-zone": "overlay-daemon:0.11.0" }));
+        // Operators up to 0.12 store an image in the annotation.
+        let annotations = was_on.then(|| json!({ "overlay.rustyonions.io/exclude-own-zone": "overlay-daemon:0.12.0" }));
         let set: StatefulSet = serde_json::from_value(json!({ "metadata": { "annotations": annotations } })).unwrap();
         rule::next(&self.node, Some(&set), &self.survey)
     }

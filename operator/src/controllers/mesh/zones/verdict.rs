@@ -53,7 +53,6 @@ impl Weakness {
         remedy.to_owned()
     }
 
-    /// After a rollback, the operator of 0.11 recognises the finding by its `headline`.
     pub(super) fn finding(&self, kind: FindingKind, headline: &str) -> Finding {
         Finding { kind, problem: format!("{headline}, because {self}"), remedy: Some(self.remedy()) }
     }

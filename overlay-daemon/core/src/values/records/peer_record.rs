@@ -28,7 +28,7 @@ const COMPARE: u8 = 1;
 const ENTRIES: u8 = 2;
 const ACK: u8 = 3;
 const WANT: u8 = 4;
-/// The byte after the purge in [`Entries`]. With another value, a peer of version 0.11 would refuse every replace.
+/// The byte after the purge in [`Entries`]. Peers of version 0.12 skip it, whatever it is.
 const RESERVED: u8 = 0;
 
 /// A decoded record. Its second byte says which variant it is, and its third byte has flags.
@@ -157,8 +157,7 @@ pub(crate) fn encode_want(want: &Want) -> Bytes {
 
 impl Hello {
     pub(crate) fn encode(self) -> Bytes {
-        // Without the other two bits, a peer of version 0.11 would send neither purges nor offers.
-        let mut bytes = vec![RECORD_KIND, HELLO, pack([self.is_empty, true, true])];
+        let mut bytes = vec![RECORD_KIND, HELLO, pack([self.is_empty])];
         bytes.put_u64(self.unix_ms);
         bytes.into()
     }
@@ -203,7 +202,7 @@ impl Entries {
     pub(crate) fn encode(&self, batch: Batch) -> Bytes {
         // The receiver reads these two flags only if the record has a progress.
         let availability = self.progress.map(|progress| progress.availability).unwrap_or_default();
-        // Every record has a purge, but daemons of 0.11 read it only with this flag.
+        // Every record has a purge, but daemons of 0.12 require this flag.
         let has_purge = true;
         let flags = pack([
             availability.is_full,

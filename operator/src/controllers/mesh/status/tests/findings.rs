@@ -1,4 +1,4 @@
-//! Findings outlast a new leader, a rollback to 0.11, and a CRD that prunes them.
+//! Findings outlast a new leader, whatever their words.
 
 use super::*;
 use crate::api::FindingKind::*;
@@ -22,18 +22,7 @@ overlay_gossip_throttled_time_ratio 1"#,
 }
 
 #[test]
-fn messages_begin_with_the_words_that_the_operator_of_0_11_reads() {
-    let warnings = troubled(slow_and_incomplete()).warnings;
-    assert_eq!(warnings.len(), 3);
-    for (warning, headline) in warnings.iter().zip(["links are missing", "daemons lag", "publishers are throttled"]) {
-        assert!(warning.starts_with(headline), "{warning}");
-    }
-    let cut = troubled(partitioned());
-    assert!(cut.condition("Degraded").unwrap().message.starts_with("the mesh is partitioned"));
-}
-
-#[test]
-fn a_status_without_its_typed_findings_loses_none() {
+fn a_new_leader_keeps_the_findings() {
     for (links, of_links) in
         [(partitioned(), &[Partitioned][..]), (slow_and_incomplete(), &[LinksMissing, DaemonsLagging, GossipThrottled])]
     {
@@ -41,10 +30,10 @@ fn a_status_without_its_typed_findings_loses_none() {
         let kinds: Vec<_> = written.findings.iter().map(|finding| finding.kind).collect();
         assert_eq!(kinds, [of_links, &[ValuesFull, WrongClock, SourceUnknown, ContentLost, ValuesLost]].concat());
 
-        let pruned = stored(&OverlayNodeStatus { findings: Vec::new(), ..written.clone() });
-        assert_eq!(pruned, written);
+        let previous = stored(&written);
+        assert_eq!(previous, written);
         // A new leader has no verdicts yet.
-        let new_leader = || facts(Some(&pruned), pods(3, 3, 3, true), 9);
+        let new_leader = || facts(Some(&previous), pods(3, 3, 3, true), 9);
         assert_eq!(status(&new_leader()), written);
         assert_eq!(new_troubles(&Facts { values: with_troubles(&[Trouble::Lost(at(0))]), ..new_leader() }), []);
     }

@@ -3,7 +3,7 @@
 # Most are a folder and a filter: `tests_in FOLDER FILTER` also provides what all tests of that folder need.
 
 # Programs for overlay-client of this commit must compile with today's.
-previous_release=70e8a82b
+previous_release=03bf6d74
 
 ## Unit tests
 

@@ -32,9 +32,9 @@ pub fn python_library() -> [(&'static str, PathBuf); 2] {
 }
 
 /// The version before today's. Its programs work in any mix with today's.
-pub const PREVIOUS_VERSION: &str = "0.11.0";
+pub const PREVIOUS_VERSION: &str = "0.12.0";
 /// The commit that was released as [`PREVIOUS_VERSION`].
-const PREVIOUS_COMMIT: &str = "70e8a82b";
+const PREVIOUS_COMMIT: &str = "03bf6d74";
 
 /// The folder of a version in `tests/fixtures/releases`.
 pub fn release(version: &str) -> PathBuf {

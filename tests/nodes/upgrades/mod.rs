@@ -30,6 +30,7 @@ const CASES: &[Case<()>] = &[
     ("a_recorded_rollout_goes_on_0_6", |()| a_recorded_rollout_goes_on("0.6.0")),
     ("a_recorded_rollout_goes_on_0_7", |()| a_recorded_rollout_goes_on("0.7.0")),
     ("a_recorded_rollout_goes_on_0_11", |()| a_recorded_rollout_goes_on("0.11.0")),
+    ("a_recorded_rollout_goes_on_0_12", |()| a_recorded_rollout_goes_on("0.12.0")),
     ("rollouts_survive", |()| rollouts_survive()),
     ("a_held_mesh_delays_no_other", |()| a_held_mesh_delays_no_other()),
     ("pinned_daemons_work", |()| pinned_daemons_work()),

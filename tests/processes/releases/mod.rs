@@ -5,6 +5,7 @@ mod events;
 mod object_files;
 mod value_frames;
 mod value_answers;
+mod backups;
 mod files;
 mod rollouts;
 

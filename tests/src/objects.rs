@@ -1,13 +1,22 @@
 //! Objects as a user handles them: files, and the commands `put` and `get`.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use overlay_client::ObjectName;
+use bytes::{Buf, Bytes};
+use overlay_client::{ObjectName, TenantId};
+use overlay_protocol::control::json;
+use overlay_protocol::frame::{AppProto, Flags, Frame};
+use overlay_protocol::values::model::entry::{Entry, Kind};
+use overlay_protocol::values::model::wire::Batch;
+use overlay_protocol::values::records::client_record::{Request, Scope};
+use overlay_protocol::values::records::write_record::{Commit, Intent};
+use serde_json::Value;
 
+use crate::oap::LocalClient;
 use crate::programs;
 
 /// Writes a file whose bytes look random and differ for each size. Returns its name as an object.
@@ -57,5 +66,40 @@ pub fn get(socket: &Path, name: ObjectName) -> Result<()> {
         socket.display(),
         String::from_utf8_lossy(&ended.stderr)
     );
+    Ok(())
+}
+
+/// Makes the mesh lose the content of a large value, without a crash of its keepers.
+///
+/// The object of a value can't be removed. So this deletes the key, removes the object, and writes the value again
+/// without the upload that a real client begins with. It takes the token that lies beside the socket.
+pub fn lose_content(socket: &Path, key: &str) -> Result<()> {
+    let value: Value = serde_json::from_str(&output(&mut command(socket, &["value", "list", key, "-o", "json"])?)?)?;
+    let name = value["object"].as_str().context("the value is not large")?;
+    output(&mut command(socket, &["value", "delete", key])?)?;
+    output(&mut command(socket, &["remove", name])?)?;
+
+    let content = Entry::object_content(name.parse()?, value["size"].as_u64().context("no size")?);
+    let content_type = value["content_type"].as_str().unwrap_or_default();
+    commit(socket, &Entry::new(Kind::Object, key, content_type, &content, None).context("no valid entry")?)
+}
+
+/// Writes one entry in the protocol of values.
+fn commit(socket: &Path, draft: &Entry) -> Result<()> {
+    let frame = |flags, payload| Frame::new(Flags::REQ | flags, AppProto::VALUES, TenantId(0), 3, payload);
+    let request = |payload| frame(Flags::REQ, payload);
+    let token = Bytes::from(fs::read_to_string(socket.with_file_name("token"))?.trim().to_owned());
+    let start = Request::Commit { id: 1, scope: Scope::Keys, receipt: false };
+    let mut client = LocalClient::local(socket)?;
+    client.send(&Frame { cap: token, ..frame(Flags::START, json(&start)) })?;
+    ensure!(client.receive_code()? == 200, "the write is refused");
+
+    let mut batch = Batch::default();
+    batch.push(draft);
+    client.send(&request(batch.encode(&[])))?;
+    client.send(&request(Commit { intent: Intent::Ask, clock: 0 }.encode()))?;
+    let clock = client.receive()?.context("no offer")?.payload.try_get_u64()?;
+    client.send(&request(Commit { intent: Intent::Insist, clock }.encode()))?;
+    ensure!(client.receive_code()? == 200, "the write is not confirmed");
     Ok(())
 }

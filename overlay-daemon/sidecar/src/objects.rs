@@ -23,7 +23,7 @@ use super::authorization::BearerToken;
 use super::digest::{self, Mismatch};
 use super::object_turns::{MAX_TURNS, Turn};
 use super::problem::Problem;
-use super::{Sidecar, bodies, warning};
+use super::{Sidecar, bodies};
 use crate::format::content_type::Form;
 use crate::format::object_json::ObjectJson;
 use crate::format::time::parse_ttl;
@@ -261,8 +261,6 @@ pub(super) async fn remove(
     let name = parse_name(&name)?;
     Conditions::check_change(&headers, name)?;
     let (objects, _turn) = admit(&sidecar, &token).await?;
-    let removed = objects.remove_existing(name).await?;
-    let mut response = StatusCode::NO_CONTENT.into_response();
-    warning::add(&mut response, removed.warning());
-    Ok(response)
+    let has_existed = objects.remove(name).await?;
+    if has_existed { Ok(StatusCode::NO_CONTENT.into_response()) } else { Err(ObjectError::NotFound.into()) }
 }

@@ -45,7 +45,6 @@ static HONEST: LazyLock<Option<(Description, Vec<ObjectRecord>)>> = LazyLock::ne
             description: description.clone(),
             distance: 0,
             is_keeper: true,
-            is_used_by_value: false,
             valid_ms: 3_000,
         }),
         ObjectRecord::Keep(description.clone()),

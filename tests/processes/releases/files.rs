@@ -54,11 +54,11 @@ impl Site {
         Ok(serde_json::from_str::<Value>(&self.run(&["value", "list", "folder", "-o", "json"])?)?[member].take())
     }
 
-    /// Gives both keys the second version, and removes its content from the mesh, so that no download can succeed.
+    /// Gives both keys the second version, and makes the mesh lose its content, so that no download can succeed.
     fn sync_without_content(&self) -> Result<()> {
         for (path, key) in [("second", "folder"), ("second/alerts.yml", "file")] {
             let content = self.run(&["value", "sync", "--allow-private", path, key])?;
-            self.run(&["remove", content.trim()])?;
+            objects::lose_content(&self.socket, key)?;
             ensure!(self.run(&["has", content.trim()]).is_err(), "the mesh still has {key}");
         }
         Ok(())

@@ -128,13 +128,12 @@ fn a_value_whose_keepers_have_crashed_becomes_unknown_without_being_read() -> Re
 }
 
 #[test]
-fn a_value_whose_object_is_removed_becomes_unknown_without_being_read() -> Result<()> {
+fn a_value_whose_object_is_missing_becomes_unknown_without_being_read() -> Result<()> {
     let models = Models::start()?;
     let [content, other] = [1, 2].map(|byte| vec![byte; 100_000]);
     models.set("prod", &content)?;
     models.set("other", &other)?;
-    let name = ObjectName::of(&content).to_string();
-    objects::output(&mut objects::command(&models.daemons[0].socket, &["remove", &name])?)?;
+    objects::lose_content(&models.daemons[0].socket, "models/prod")?;
     models.expect_loss("prod", &content)?;
     models.expect("other", &other)
 }
@@ -205,7 +204,7 @@ fn a_refused_version_is_told_that_both_must_fit() -> Result<()> {
 }
 
 #[test]
-fn the_object_of_a_value_is_marked_and_removed_with_a_warning() -> Result<()> {
+fn the_object_of_a_value_is_marked_and_cannot_be_removed() -> Result<()> {
     let target = super::Target::start(profile::primary())?;
     let token = target.token()?;
     let send = |method, path: &str, body: &str| target.sidecar.send(method, path, body, &[("authorization", &token)]);
@@ -223,11 +222,13 @@ fn the_object_of_a_value_is_marked_and_removed_with_a_warning() -> Result<()> {
         let table = objects::output(&mut command(&["list"])?)?;
         ensure!(table.contains(" value\n") == is_used, "{table}");
         let removed = command(&["remove", &name])?.output()?;
-        let has_warned = String::from_utf8_lossy(&removed.stderr).contains("a value uses this object");
-        ensure!(removed.status.success() && removed.stdout.is_empty() && has_warned == is_used, "{removed:?}");
+        let error = String::from_utf8_lossy(&removed.stderr);
+        ensure!(error.contains("a value uses this object") == is_used && !error.contains("prod"), "{error}");
+        ensure!(removed.status.success() != is_used && removed.stdout.is_empty(), "{removed:?}");
+        ensure!(command(&["has", &name])?.output()?.status.success() == is_used);
 
         let removed = send("DELETE", &format!("/objects/{}", store("b")?), "")?;
-        ensure!(removed.status() == 204 && removed.headers().contains_key("overlay-warning") == is_used, "{removed:?}");
+        assert_eq!(removed.status(), if is_used { 409 } else { 204 });
     }
     Ok(())
 }

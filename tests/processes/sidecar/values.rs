@@ -267,8 +267,7 @@ fn a_large_value_is_an_object_without_any_right_for_objects() -> Result<()> {
             && put("/values/models/edge", &[0; 65_537])?["size"] == 65_537
     );
 
-    let mut remove = programs::daemon()?;
-    ensure!(remove.args(["remove", &first, "--socket"]).arg(&app.daemons[0].socket).status()?.success());
+    overlay_tests::objects::lose_content(&app.daemons[0].socket, "models/prod")?;
     wait::until_true("the content to be unknown", || {
         Ok(app.send("GET", "/values/models/prod", b"", &[])?.status() == 503)
     })

@@ -7,7 +7,8 @@ use overlay_protocol::control::{LaterOperation, Operation, json};
 use overlay_protocol::object::{Holding, ObjectName, ObjectRecord};
 
 use super::handle::Objects;
-use super::types::{ObjectError, ObjectInfo, Removed};
+use super::request::Request;
+use super::types::{ObjectError, ObjectInfo};
 use crate::error::SessionError;
 
 /// More copies than any daemon has.
@@ -20,31 +21,17 @@ impl Objects {
     /// # Errors
     /// The token doesn't allow getting objects, or no daemon is available.
     pub async fn has(&self, name: ObjectName) -> Result<Option<ObjectInfo>, ObjectError> {
-        self.look_up(name, json(&Operation::Has { name })).await
+        let opened = self.open(json(&Operation::Has { name })).await;
+        self.read_description(name, opened)
     }
 
     /// Removes an object from all daemons. Returns whether there was one. Other daemons hear of it within moments.
-    /// If a value uses the object, its key is unknown until it is set again or deleted.
     ///
     /// # Errors
-    /// The token doesn't allow putting objects, or no daemon is available.
+    /// The token doesn't allow putting objects, a value uses the object, or no daemon is available.
     pub async fn remove(&self, name: ObjectName) -> Result<bool, ObjectError> {
-        match self.remove_existing(name).await {
-            Ok(_) => Ok(true),
-            Err(ObjectError::NotFound) => Ok(false),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Like [`Self::remove`], but says what was removed, for the command line and the sidecar. Any version may change this.
-    #[doc(hidden)]
-    pub async fn remove_existing(&self, name: ObjectName) -> Result<Removed, ObjectError> {
-        // Its START is the whole remove. A second one would find nothing, and a late one could remove a later upload.
-        let (request, answer) = self.open_in_new_session(json(&Operation::Remove { name })).await?;
-        self.finish(request);
-        let was_used_by_value = matches!(&answer, ObjectRecord::Offer(offer) if offer.is_used_by_value);
-        ObjectInfo::of(name, answer)?;
-        Ok(Removed { was_used_by_value })
+        let removed = self.change(name, json(&Operation::Remove { name })).await?;
+        Ok(removed.is_some())
     }
 
     /// Keeps an object for at least `ttl` from now, without an upload. None if no daemon has it.
@@ -54,12 +41,12 @@ impl Objects {
     /// confirmed it.
     pub async fn extend(&self, name: ObjectName, ttl: Duration) -> Result<Option<ObjectInfo>, ObjectError> {
         let ttl_ms = crate::timeouts::lifetime_ms(ttl);
-        self.look_up(name, json(&LaterOperation::Extend { name, ttl_ms })).await
+        self.change(name, json(&LaterOperation::Extend { name, ttl_ms })).await
     }
 
     /// Keeps an object for a value that is about to name it. None if no daemon has it.
     pub(crate) async fn claim(&self, name: ObjectName) -> Result<Option<ObjectInfo>, ObjectError> {
-        self.look_up(name, json(&LaterOperation::Claim { name })).await
+        self.change(name, json(&LaterOperation::Claim { name })).await
     }
 
     /// The copies of one daemon and its remaining capacity, for the command line. Any version may change this.
@@ -80,8 +67,22 @@ impl Objects {
         }
     }
 
-    async fn look_up(&self, name: ObjectName, start: Bytes) -> Result<Option<ObjectInfo>, ObjectError> {
-        match self.open(start).await {
+    /// Sends a request whose START changes the object.
+    ///
+    /// A kept session may be slow, and the START would then be sent again. The first one could arrive late, and change a
+    /// later upload of the same bytes. So this takes a new session.
+    async fn change(&self, name: ObjectName, start: Bytes) -> Result<Option<ObjectInfo>, ObjectError> {
+        let opened = self.open_in_new_session(start).await;
+        self.read_description(name, opened)
+    }
+
+    /// Ends a request whose only answer describes the object. None if there is no such object.
+    fn read_description(
+        &self,
+        name: ObjectName,
+        opened: Result<(Request, ObjectRecord), ObjectError>,
+    ) -> Result<Option<ObjectInfo>, ObjectError> {
+        match opened {
             Ok((request, answer)) => {
                 self.finish(request);
                 ObjectInfo::of(name, answer).map(Some)

@@ -39,23 +39,6 @@ impl ObjectInfo {
     }
 }
 
-/// An object that was removed.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug)]
-pub struct Removed {
-    pub(super) was_used_by_value: bool,
-}
-
-impl Removed {
-    /// What the user should know about the consequences.
-    #[must_use]
-    pub fn warning(self) -> Option<&'static str> {
-        self.was_used_by_value.then_some(
-            "a value uses this object, so its key and lists with that key are unknown until you set or delete the key",
-        )
-    }
-}
-
 /// What to say of an object when it is put.
 #[derive(Clone, Debug, Default)]
 pub struct PutOptions(pub(super) Put);

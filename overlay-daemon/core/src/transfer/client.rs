@@ -54,6 +54,12 @@ const NO_KEEPER_FOR_VALUE: Rejection = Rejection {
 };
 const NOT_EXTENDED: Rejection =
     unavailable("the new lifetime is not confirmed: a keeper is missing, or its volume is full");
+/// It names no key, since the client may have no permission to read that.
+const USED_BY_VALUE: Rejection =
+    Rejection::new(Status::Conflict, "a value uses this object: set or delete its key first");
+const CLAIMED_FOR_VALUE: Rejection = unavailable(
+    "a value with this content is being written or deleted. If its writer has given up, that ends within 15 minutes",
+);
 const DROPPED: Rejection = unavailable("the object has expired or was removed meanwhile, or its transfer has failed");
 const ILLEGAL: Rejection = Rejection::new(Status::BadRequest, "this record is not legal on this stream now");
 const IDLE: Rejection = unavailable("the client was idle for a minute");
@@ -190,9 +196,12 @@ impl Client {
         match &mut self.stage {
             Stage::Searching { lookup, goal } => {
                 let goal = *goal;
+                if matches!(goal, Goal::Remove) && state.cx.named.contains(lookup.key) {
+                    return Err(USED_BY_VALUE.into());
+                }
                 match lookup.advance(state, goal.access())? {
                     LookupResult::Pending => Ok(StepOutcome::Pending),
-                    LookupResult::Found(offer) => Ok(self.handle_found(state, goal, offer)),
+                    LookupResult::Found(offer) => self.handle_found(state, goal, offer),
                     // A value names the object, so it probably exists at a daemon that is out of reach.
                     LookupResult::NotWithinReach
                         if goal.access() == Access::Read && state.cx.named.contains(lookup.key) =>
@@ -220,17 +229,19 @@ impl Client {
         }
     }
 
-    fn handle_found(&mut self, state: &mut State, goal: Goal, mut offer: Box<Offer>) -> StepOutcome {
+    fn handle_found(&mut self, state: &mut State, goal: Goal, offer: Box<Offer>) -> Step {
         let key = self.key_of(&offer.description);
         let now_ms = state.cx.time.unix_ms;
         match goal {
-            Goal::Has => return StepOutcome::Finished(offer),
+            Goal::Has => return Ok(StepOutcome::Finished(offer)),
             Goal::Remove => {
-                offer.is_used_by_value = state.cx.named.contains(key);
+                if offer.description.lease.is_some_and(|lease| lease.claim.is_open(now_ms)) {
+                    return Err(CLAIMED_FOR_VALUE.into());
+                }
                 // The put may have been stamped by a clock that is ahead of this one.
                 let at_ms = now_ms.max(offer.description.put_at_ms);
                 state.remove_everywhere(key, at_ms, None);
-                return StepOutcome::Finished(offer);
+                return Ok(StepOutcome::Finished(offer));
             }
             Goal::Get => self.begin_reading(state, key, *offer),
             Goal::Extend { ttl_ms } => {
@@ -239,7 +250,7 @@ impl Client {
             }
             Goal::Claim => self.begin_extending(state, Question { key, subject: Subject::Claim(now_ms) }, offer),
         }
-        StepOutcome::Pending
+        Ok(StepOutcome::Pending)
     }
 
     fn begin_reading(&mut self, state: &mut State, key: ObjectKey, offer: Offer) {

@@ -84,7 +84,7 @@ impl Query {
     fn offer_via(&self, route: Route, now: Millis) -> Option<Offer> {
         let description = self.description.clone()?;
         let valid_ms = u16::try_from(route.expires_at.since(now)).ok()?;
-        Some(Offer { description, distance: route.distance + 1, is_keeper: false, is_used_by_value: false, valid_ms })
+        Some(Offer { description, distance: route.distance + 1, is_keeper: false, valid_ms })
     }
 
     /// Offers each asker the best route that does not lead back through it, if that improves on what it was told.
@@ -132,7 +132,6 @@ fn offer_of(copy: &LocalCopy) -> Offer {
         description: copy.description.clone(),
         distance: 0,
         is_keeper: copy.role.is_keeper(),
-        is_used_by_value: false,
         valid_ms: VALID_MS,
     }
 }

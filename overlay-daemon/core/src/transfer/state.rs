@@ -29,8 +29,8 @@ impl State {
         self.search.offer(&self.cx, &self.copies, key)
     }
 
-    /// Removes an object from the mesh, unless it was put after `at_ms`. `from` is the peer that has passed the removal
-    /// on, and None if a client asks for it.
+    /// Removes an object from the mesh, unless it was put after `at_ms` or a value uses it. `from` is the peer that has
+    /// passed the removal on, and None if a client asks for it.
     pub(super) fn remove_everywhere(&mut self, key: ObjectKey, at_ms: u64, from: Option<StreamId>) {
         let Self { cx, copies, search, .. } = self;
         if at_ms > cx.time.unix_ms + MAX_SKEW_MS {
@@ -41,7 +41,12 @@ impl State {
             search.forget(key);
             cx.peer_streams.broadcast_except(key.tenant, from, &ObjectRecord::Remove(key.name, at_ms));
         }
-        if copies.get(key).is_some_and(|copy| copy.description.put_at_ms <= at_ms) {
+        let Some(copy) = copies.get_mut(key).filter(|copy| copy.description.put_at_ms <= at_ms) else { return };
+        if cx.named.contains(key) {
+            // The daemon that accepted the removal lacked the value, as behind a cut. The value counts as a later put.
+            copy.description.put_at_ms = at_ms + 1;
+            copies.save(cx, key);
+        } else {
             copies.remove(cx, key);
         }
     }

@@ -50,8 +50,6 @@ pub struct Offer {
     pub distance: u8,
     /// Whether the sender is one of its keepers.
     pub is_keeper: bool,
-    /// Whether the object is the content of a value. Only the answer to a removal says so.
-    pub is_used_by_value: bool,
     /// For how many milliseconds the answer holds.
     pub valid_ms: u16,
 }
@@ -171,9 +169,9 @@ impl ObjectRecord {
                 let description = Description::decode(from)?;
                 let distance = from.try_get_u8().ok()?;
                 let flags = from.try_get_u8().ok()?;
-                let [is_keeper, is_used_by_value] = [1, 2].map(|bit| flags & bit != 0);
+                let is_keeper = flags & 1 != 0;
                 let valid_ms = from.try_get_u16().ok()?;
-                Self::Offer(Offer { description, distance, is_keeper, is_used_by_value, valid_ms })
+                Self::Offer(Offer { description, distance, is_keeper, valid_ms })
             }
             1 => Self::Read(name(from)?, ranges(from)?),
             2 => Self::Piece {
@@ -245,8 +243,8 @@ impl ObjectRecord {
         };
         let joined = |names: &[ObjectName]| -> Vec<u8> { names.iter().flat_map(|name| name.0).collect() };
         match self {
-            Self::Offer(Offer { description, distance, is_keeper, is_used_by_value, valid_ms }) => {
-                let source = [*distance, u8::from(*is_keeper) | u8::from(*is_used_by_value) << 1];
+            Self::Offer(Offer { description, distance, is_keeper, valid_ms }) => {
+                let source = [*distance, u8::from(*is_keeper)];
                 join(0, &[&description.encode(), &source, &valid_ms.to_be_bytes(), &description.encode_lease()])
             }
             Self::Read(name, ranges) => join(1, &[&name.0, &listed(ranges)]),

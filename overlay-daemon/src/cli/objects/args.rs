@@ -65,10 +65,10 @@ Example:
 Exit code: 0 the list was printed; 1 the daemon rejected the request, or there is no connection; 2 wrong usage.";
 
 const REMOVE_HELP: &str = "\
-Needs a token that allows putting objects. The same bytes may be put again afterwards. An object that a value uses is \
-removed with a warning: its key is then unknown until you set or delete it.
+Needs a token that allows putting objects. The same bytes may be put again afterwards. An object that a value uses \
+can't be removed: set or delete its key first.
 
-Exit code: 0 all objects were removed; 1 one did not exist, or there is no connection; 2 wrong usage.";
+Exit code: 0 all objects were removed; 1 one did not exist, a value uses it, or there is no connection; 2 wrong usage.";
 
 /// Parses the name of an object. For text that looks like a key, the error suggests this command of `value`.
 fn object_name(text: &str, value_command: &str) -> Result<ObjectName, String> {

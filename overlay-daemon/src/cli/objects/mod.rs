@@ -92,11 +92,8 @@ pub(super) async fn extend(ExtendArgs { ttl, objects: args }: ExtendArgs) -> Res
 pub(super) async fn remove(args: RemoveArgs) -> Result<(), CliError> {
     let target = Target::connect(&args.common, true).await?;
     let remove = async |name: &ObjectName| {
-        let removed = target.objects.remove_existing(*name).await?;
-        if let Some(warning) = removed.warning() {
-            stderr::print_line(format_args!("warning: {name}: {warning}"));
-        }
-        Ok(String::new())
+        let has_existed = target.objects.remove(*name).await?;
+        if has_existed { Ok(String::new()) } else { Err(ObjectError::NotFound.into()) }
     };
     target.for_each(&args.names, remove).await
 }

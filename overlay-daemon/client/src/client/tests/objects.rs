@@ -50,25 +50,30 @@ async fn a_kept_session_that_fails_does_not_count_as_an_attempt() {
     }
 }
 
-/// In a kept session, it would be sent again if the daemon were slow, and so could remove a later upload.
+/// In a kept session, it would be sent again if the daemon were slow, and so could change a later upload.
 #[tokio::test(start_paused = true)]
-async fn a_remove_takes_no_kept_session() {
-    let test = Test::new();
-    let objects = test.client.objects();
-    let name = ObjectName::of(b"");
-    let script = async {
-        let mut kept = test.accept().await;
-        answer_not_found(&mut kept).await;
-        tokio::select! {
-            frame = kept.receive() => panic!("the kept session has got {frame:?}"),
-            mut new = test.accept() => answer_not_found(&mut new).await,
-        }
-    };
-    let requests = async {
-        objects.has(name).await.unwrap();
-        assert!(!objects.remove(name).await.unwrap());
-    };
-    tokio::join!(script, requests);
+async fn neither_a_remove_nor_an_extension_takes_a_kept_session() {
+    for ttl in [None, Some(Duration::from_secs(3_600))] {
+        let test = Test::new();
+        let objects = test.client.objects();
+        let name = ObjectName::of(b"");
+        let script = async {
+            let mut kept = test.accept().await;
+            answer_not_found(&mut kept).await;
+            tokio::select! {
+                frame = kept.receive() => panic!("the kept session has got {frame:?}"),
+                mut new = test.accept() => answer_not_found(&mut new).await,
+            }
+        };
+        let requests = async {
+            objects.has(name).await.unwrap();
+            match ttl {
+                Some(ttl) => assert!(objects.extend(name, ttl).await.unwrap().is_none()),
+                None => assert!(!objects.remove(name).await.unwrap()),
+            }
+        };
+        tokio::join!(script, requests);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -82,19 +82,58 @@ fn a_loss_is_reported_if_the_keepers_were_scaled_away() {
 }
 
 #[test]
-fn a_removal_is_reported_also_if_it_comes_before_the_value() {
+fn a_loss_is_reported_if_the_object_was_removed_before_its_value_came() {
     for shape in SHAPES {
-        let (mut mesh, name) = with_value(shape, LIMITS);
-        mesh.request(1, Purpose::Remove(name)).unwrap();
-        assert_found_lost(&mut mesh, name);
-        mesh.delete(name);
-        mesh.lost.clear();
-
-        let name = mesh.upload(0, SIZE + 1);
+        let (mut mesh, _) = with_value(shape, LIMITS);
+        let name = mesh.put(0, SIZE + 1);
         mesh.request(1, Purpose::Remove(name)).unwrap();
         assert_nothing_lost(&mut mesh);
         mesh.set(name, None);
         assert_found_lost(&mut mesh, name);
+    }
+}
+
+#[test]
+fn an_object_cannot_be_removed_from_its_upload_until_its_value_ends() {
+    for shape in SHAPES {
+        let (mut mesh, _) = with_value(shape, LIMITS);
+        let name = mesh.upload(0, SIZE + 1);
+        let remover = mesh.non_keeper(name);
+        assert_eq!(code(mesh.request(remover, Purpose::Remove(name))), 503, "{shape:?}");
+        mesh.set(name, None);
+        mesh.run(3_000);
+        assert_eq!(code(mesh.request(remover, Purpose::Remove(name))), 409, "{shape:?}");
+        assert!(mesh.is_readable(remover, name));
+
+        mesh.delete(name);
+        mesh.run(3_000);
+        assert_eq!(code(mesh.request(remover, Purpose::Remove(name))), 200, "{shape:?}");
+        assert_nothing_lost(&mut mesh);
+        assert_eq!(code(mesh.request(0, Purpose::Has(name))), 404, "{shape:?}");
+    }
+}
+
+#[test]
+fn a_removal_at_a_daemon_that_lacks_the_value_loses_nothing() {
+    for shape in SHAPES {
+        let (mut mesh, _) = with_value(shape, DISK);
+        let name = mesh.put(0, SIZE + 1);
+        let remover = mesh.non_keeper(name);
+        let keepers = mesh.keepers(name);
+        for &keeper in &keepers {
+            mesh.name_at(keeper, &[name]);
+        }
+        mesh.run(3_000);
+        assert_eq!(code(mesh.request(remover, Purpose::Remove(name))), 200, "{shape:?}");
+        mesh.run(3_000);
+
+        mesh.set(name, None);
+        assert_nothing_lost(&mut mesh);
+        assert!(mesh.is_readable(remover, name), "{shape:?}");
+        // The removal is told again to the keepers, which have not loaded their values yet.
+        mesh.crash_and_restart(keepers);
+        assert_nothing_lost(&mut mesh);
+        assert!(mesh.is_readable(remover, name), "{shape:?}");
     }
 }
 

@@ -151,7 +151,8 @@ pub struct FileStatus {
     /// The key in the mesh whose value the pods get as files.
     #[schemars(with = "String")]
     pub key: TopicFilter,
-    /// The BLAKE3 hash of the key's current version, if the key has a value.
+    /// The BLAKE3 hash of the key's current version, if the key has a value. Only its first 16 digits are shown,
+    /// unless the key is written from a ConfigMap.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content: Option<String>,
     /// Whether the pods have applied the key's current version. Applied: every pod has applied it. Refused: at least
@@ -233,7 +234,7 @@ pub struct PodBehind {
 /// A change of a key to a new version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FileChange {
-    /// The BLAKE3 hash of the key's new version.
+    /// The BLAKE3 hash of the key's new version, as long as that in `content`.
     pub content: String,
     /// When the mesh got the new version. The operator judges the health of the pods from this time on.
     #[schemars(with = "String", extend("format" = "date-time"))]
@@ -245,6 +246,11 @@ pub struct FileChange {
 }
 
 impl FileChange {
+    /// Whether the new version has this hash, of which the status may have only the beginning.
+    pub(crate) fn is_to(&self, hash: &str) -> bool {
+        hash.starts_with(&self.content)
+    }
+
     /// How the pods of this application have failed, if they have.
     #[must_use]
     pub fn failure_of(&self, application: &str) -> Option<&FileFailure> {

@@ -295,6 +295,12 @@ impl Grant {
         self.version
     }
 
+    /// The keys that the token allows reading, in its tenants.
+    #[must_use]
+    pub fn readable(&self) -> &[TopicFilter] {
+        &self.claims.values.read
+    }
+
     /// When the token is valid.
     #[must_use]
     pub fn validity(&self) -> Validity {

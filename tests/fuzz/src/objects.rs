@@ -41,12 +41,7 @@ static HONEST: LazyLock<Option<(Description, Vec<ObjectRecord>)>> = LazyLock::ne
         lease: None,
     };
     let mut records = vec![
-        ObjectRecord::Offer(Offer {
-            description: description.clone(),
-            distance: 0,
-            is_keeper: true,
-            valid_ms: 3_000,
-        }),
+        ObjectRecord::Offer(Offer { description: description.clone(), distance: 0, is_keeper: true, valid_ms: 3_000 }),
         ObjectRecord::Keep(description.clone()),
         ObjectRecord::Have(name, all.clone()),
         ObjectRecord::Read(name, all),

@@ -84,6 +84,31 @@ fn a_follower_without_the_right_to_report_warns_once_and_goes_on() -> Result<()>
     Ok(())
 }
 
+/// The hash in a report would let it download the key's content.
+#[test]
+fn a_token_gets_only_the_reports_of_keys_that_it_may_read() -> Result<()> {
+    let site = Site::start("replicas: 1")?;
+    let mut followers = Vec::new();
+    for name in ["own", "private"] {
+        let key = format!("edge/{name}");
+        site.run(&format!("set {key} {name}"))?;
+        followers.push(site.follow(name, &key, &[])?);
+        site.wait_for_followers(&key, "applied", 1)?;
+    }
+    let list = |options: &str| -> Result<Vec<Value>> {
+        let lines = site.run(&format!("list .overlay/reports/* -o json{options}"))?;
+        lines.lines().map(|line| Ok(serde_json::from_str(line)?)).collect()
+    };
+    let [own, private] = <[Value; 2]>::try_from(list("")?).ok().context("not two reports")?;
+
+    site.create_token(["--read", "edge/own,.overlay/reports/*"])?;
+    let visible: Vec<Value> = list(" --token-file token")?.iter().map(|report| report["key"].clone()).collect();
+    assert_eq!(visible, [own["key"].clone()]);
+    let get = format!("get {} --token-file token", private["key"].as_str().context("no key")?);
+    assert_eq!(site.value(&get)?.output()?.status.code(), Some(3));
+    site.run("status edge/own --wait --expect 1 --token-file token").map(drop)
+}
+
 #[test]
 #[ignore = "takes long: tests/run processes"]
 fn the_right_to_report_allows_nothing_else_and_takes_no_room_from_values() -> Result<()> {

@@ -128,12 +128,7 @@ impl Query {
 
 /// What a daemon offers of its own whole copy.
 fn offer_of(copy: &LocalCopy) -> Offer {
-    Offer {
-        description: copy.description.clone(),
-        distance: 0,
-        is_keeper: copy.role.is_keeper(),
-        valid_ms: VALID_MS,
-    }
+    Offer { description: copy.description.clone(), distance: 0, is_keeper: copy.role.is_keeper(), valid_ms: VALID_MS }
 }
 
 /// The open queries.

@@ -18,6 +18,9 @@ use crate::api::{FileChange, FileFailure, FileState, FileStatus};
 use crate::controllers::files::observed::Observed;
 use crate::controllers::files::plan::Plan;
 
+/// `b3:` and 16 digits, which tell the versions of a key apart.
+const SHORT_HASH_BYTES: usize = 19;
+
 /// The results of all applications that follow one key.
 struct Tally {
     pods: Vec<CountedPod>,
@@ -94,8 +97,22 @@ pub(super) fn file_status(
     // `content` is the hash of the files that the mesh shows for the key, even if that is not the right version.
     status.content = observed.keys.get(key).and_then(|surveyed| surveyed.content).map(|content| content.to_string());
     status.last_change = last_change.map(|change| FileChange { failures, ..change });
+    if !plan.config_maps.iter().any(|config_map| config_map.destination.covers(key)) {
+        shorten_hashes(&mut status);
+    }
     status.warnings = warnings(plan, key, observed);
     status
+}
+
+/// Keeps only the beginning of each hash. A whole one is enough to download the content from the mesh, and the role
+/// `view`, which may read the status and ConfigMaps, may read no other key.
+fn shorten_hashes(status: &mut FileStatus) {
+    if let Some(content) = &mut status.content {
+        content.truncate(SHORT_HASH_BYTES);
+    }
+    if let Some(change) = &mut status.last_change {
+        change.content.truncate(SHORT_HASH_BYTES);
+    }
 }
 
 /// Explains a remembered failure that the counts would hide, because all present pods have applied the version.

@@ -26,8 +26,12 @@ use crate::api::{FileChange, FileFailure, PodBehind};
 /// Returns None until the key has first had a value.
 pub(super) fn last_change(previous: Option<&FileChange>, present: Option<&KeyStatus>) -> Option<FileChange> {
     let Some(write) = present.and_then(latest_write) else { return previous.cloned() };
-    let has_same_files = previous.is_some_and(|previous| previous.content == write.content);
-    if has_same_files { previous.cloned() } else { Some(write) }
+    match previous {
+        Some(previous) if previous.is_to(&write.content) => {
+            Some(FileChange { content: write.content, ..previous.clone() })
+        }
+        Some(_) | None => Some(write),
+    }
 }
 
 /// Describes the last write of `value`. Its time is cut to whole seconds, like the times in a pod's status.

@@ -119,7 +119,7 @@ impl Evidence<'_> {
         // Without a report or a value, there are no two versions to compare.
         let report = report?;
         let change = self.change?;
-        let is_outdated = |version: ObjectName| version.to_string() != change.content;
+        let is_outdated = |version: ObjectName| !change.is_to(&version.to_string());
         if volume.has_sub_path && report.selection.initial.is_some_and(is_outdated) {
             return Some(Objection::pending("needs a restart, since it mounts a file of the ConfigMap with subPath"));
         }

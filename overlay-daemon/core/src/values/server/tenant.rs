@@ -11,6 +11,7 @@ use overlay_protocol::grant::{Action, Grant};
 use overlay_protocol::identity::{Incarnation, MAX_TOPIC_BYTES, TenantId, TopicFilter};
 use overlay_protocol::status::{Refusal, Rejection, Status};
 use overlay_protocol::time::Millis;
+use overlay_protocol::values::model::reports;
 use overlay_protocol::values::model::wire::Batch;
 use overlay_protocol::values::records::client_record::{CopyProgress, KeyChange, Request, Scope, UpdateHead};
 use overlay_protocol::values::records::standing::ClientVersion;
@@ -119,7 +120,9 @@ impl Tenant {
         admission::admit_read(&self.replica)?;
         let table = &self.replica.table;
         let mut batch = Batch::default();
-        if let Some(entry) = table.store().get(key.as_str().as_bytes()) {
+        if let Some(entry) = table.store().get(key.as_str().as_bytes())
+            && !reports::is_hidden(entry, caller.grant.readable())
+        {
             batch.push(entry);
         }
         let standing = self.replica.standing(cx.limits);
@@ -136,7 +139,7 @@ impl Tenant {
             self.permit(Action::Read(filter), caller)?;
         }
         admission::admit_read(&self.replica)?;
-        self.watchers.add_watch(caller.stream, keys, caller.version, &self.replica.table);
+        self.watchers.add_watch(caller.stream, keys, caller.version, caller.grant, &self.replica.table);
         Ok(())
     }
 

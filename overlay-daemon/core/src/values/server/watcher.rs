@@ -19,6 +19,7 @@ use overlay_protocol::status::{Rejection, Status};
 use overlay_protocol::values::model::cursor::StoreCursor;
 use overlay_protocol::values::model::entry::Entry;
 use overlay_protocol::values::model::filters::FilterMap;
+use overlay_protocol::values::model::reports;
 use overlay_protocol::values::model::wire::Batch;
 use overlay_protocol::values::records::client_record::{CopyProgress, KeyChange, UpdateHead};
 use overlay_protocol::values::records::standing::{ClientVersion, Standing};
@@ -62,6 +63,9 @@ enum WatcherKind {
         keys: Vec<TopicFilter>,
         /// Which parts of an update the client understands.
         client: ClientVersion,
+        /// The permissions of the client's token, which decide the reports that it gets. None if its keys include no
+        /// report, since a token may be long.
+        grant: Option<Grant>,
     },
     Copy {
         /// The permissions of the client's token. The tenant checks each key that is added later against them.
@@ -71,6 +75,16 @@ enum WatcherKind {
         /// The memory for the names of the keys, as `bytes_for_name` counts it.
         name_bytes: u64,
     },
+}
+
+impl WatcherKind {
+    /// The keys whose reports the client may get.
+    fn readable(&self) -> &[TopicFilter] {
+        match self {
+            Self::Watch { grant: Some(grant), .. } | Self::Copy { grant, .. } => grant.readable(),
+            Self::Watch { grant: None, .. } => &[],
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -90,8 +104,9 @@ pub(crate) struct Watcher {
 
 impl Watcher {
     /// A watch of `keys`. It is sent all their entries, and all cutoffs that concern them.
-    pub(crate) fn watch(keys: &[TopicFilter], client: ClientVersion, table: &ValueTable) -> Self {
-        Self::new(WatcherKind::Watch { keys: keys.to_vec(), client }, StoreCursor::new(keys, table.store()))
+    pub(crate) fn watch(keys: &[TopicFilter], client: ClientVersion, grant: &Grant, table: &ValueTable) -> Self {
+        let grant = keys.iter().any(reports::may_match).then(|| grant.clone());
+        Self::new(WatcherKind::Watch { keys: keys.to_vec(), client, grant }, StoreCursor::new(keys, table.store()))
     }
 
     /// A copy without keys. No existing note concerns it yet, and `handle_change` goes back to the notes of added keys.
@@ -159,7 +174,9 @@ impl Watcher {
     /// The next update, which the caller must send. `generation` grows whenever the daemon's standing changes.
     pub(crate) fn poll(&mut self, table: &ValueTable, standing: &Standing, generation: u64) -> Option<Bytes> {
         let mut batch = Batch::default();
-        let mut has_sent_all = self.cursor.read(table.store(), |entry| batch.push(entry));
+        let readable = self.kind.readable();
+        let take = |entry: &Entry| if reports::is_hidden(entry, readable) { true } else { batch.push(entry) };
+        let mut has_sent_all = self.cursor.read(table.store(), take);
         if has_sent_all {
             has_sent_all = self.add_cutoffs(table, &mut batch);
         }
@@ -202,7 +219,7 @@ impl Watcher {
     /// The part of the daemon's standing that concerns this stream's keys.
     fn own_part(&self, standing: &Standing, table: &ValueTable) -> Standing {
         match &self.kind {
-            WatcherKind::Watch { keys, client } => standing.for_client(keys, table.lost(), *client),
+            WatcherKind::Watch { keys, client, .. } => standing.for_client(keys, table.lost(), *client),
             // The client of a copy finds the keys with lost content among its entries. It needs only the state of its
             // sources.
             WatcherKind::Copy { .. } => standing.with_sources(|prefix| self.cursor.filters().overlaps(prefix)),

@@ -71,9 +71,10 @@ impl Watchers {
         stream: StreamId,
         keys: &[TopicFilter],
         client: ClientVersion,
+        grant: &Grant,
         table: &ValueTable,
     ) {
-        self.add(stream, Watcher::watch(keys, client, table));
+        self.add(stream, Watcher::watch(keys, client, grant, table));
     }
 
     pub(crate) fn add_copy(&mut self, stream: StreamId, grant: Grant, table: &ValueTable) {

@@ -9,6 +9,7 @@
 
 use overlay_protocol::status::{Refusal, Rejection, Status};
 use overlay_protocol::values::model::entry::{Entry, Kind, Version};
+use overlay_protocol::values::model::reports;
 use overlay_protocol::values::model::wire::Batch;
 use overlay_protocol::values::records::write_record::{Accepted, Commit, Offer, Stamping};
 
@@ -138,6 +139,9 @@ fn winners(
             // The tombstone that beat the write was purged, or a replace has deleted the key without leaving one.
             Some(_) | None => own.ended(Kind::Deleted, cx.now_ms),
         };
+        if reports::is_hidden(&winner, rights.grant.readable()) {
+            continue;
+        }
         let fits = batch.push(&winner);
         if !fits {
             break;

@@ -28,6 +28,7 @@ use crate::subscriber::{Doubt, GRACE_MS, SILENCE_MS};
 use crate::time::{Millis, Time};
 use crate::values::model::entry::Entry;
 use crate::values::model::filters::distinct;
+use crate::values::model::reports;
 use crate::values::model::store::Store;
 use crate::values::records::client_record::{Request, Update};
 use crate::values::records::standing::Standing;
@@ -148,6 +149,10 @@ impl Mirror {
 
     /// Takes the keys that the token of the next session lets the client read. All other interests are dropped.
     pub fn handle_rights(&mut self, readable: &[TopicFilter]) {
+        // Other permissions show other reports, so the next session can't resume.
+        if self.readable != readable && self.interests.all().filters().any(reports::may_match) {
+            self.session.has_reloaded = false;
+        }
         self.readable = readable.to_vec();
         let forbidden = self.interests.all().filters().filter(|filter| !self.is_readable(filter));
         for filter in forbidden.cloned().collect::<Vec<_>>() {
@@ -229,7 +234,8 @@ impl Mirror {
         let position = earlier.resume_position(self.session.daemon);
         let outstanding: BTreeSet<_> = earlier.session.selection.outstanding().collect();
         for (filter, interest) in earlier.interests.all().iter() {
-            if interest.load_state != LoadState::Loaded || !self.is_readable(filter) {
+            let has_other_reports = reports::may_match(filter) && self.readable != earlier.readable;
+            if interest.load_state != LoadState::Loaded || !self.is_readable(filter) || has_other_reports {
                 continue;
             }
             let used_at = if interest.is_watched() { now } else { interest.used_at };

@@ -14,6 +14,7 @@ use crate::values::cache::mirror::reading::Reader;
 use crate::values::cache::mirror::{Mirror, StaleSession};
 use crate::values::cache::state::{Answer, State};
 use crate::values::model::entry::Entry;
+use crate::values::model::reports;
 use crate::values::model::store::Store;
 use crate::values::records::client_record::Update;
 use crate::values::records::standing::Standing;
@@ -219,6 +220,9 @@ impl View {
     /// Passes an entry to the client's clock, and to each mirror except the one that it came from.
     fn share(&mut self, entry: &Entry, from: Option<MirrorId>) {
         self.clock.handle_seen(entry.version().clock);
+        if !is_for_all_tokens(entry) {
+            return;
+        }
         for (id, mirror) in &mut self.mirrors {
             if Some(*id) != from {
                 mirror.learn(entry);
@@ -309,7 +313,12 @@ impl View {
 /// The entry may simply not have reached that daemon yet. That is assumed only if the entry is later than the mesh's
 /// last loss of data, and later than every tombstone that was purged. An older entry may have been lost or deleted.
 fn holds_without_daemon(entry: &Entry, standing: &Standing, time: Time) -> bool {
-    !entry.has_expired(time.unix_ms) && standing.may_be_on_its_way(entry)
+    !entry.has_expired(time.unix_ms) && standing.may_be_on_its_way(entry) && is_for_all_tokens(entry)
+}
+
+/// Whether every token that may read an entry's key may have the entry. Only a daemon decides who gets a report.
+fn is_for_all_tokens(entry: &Entry) -> bool {
+    reports::subject(entry).is_none()
 }
 
 #[cfg(test)]

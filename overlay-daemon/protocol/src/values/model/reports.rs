@@ -1,4 +1,4 @@
-//! Recognises reports, and limits their size.
+//! Recognises reports, limits their size, and says who may read them.
 //!
 //! The operator reads the reports to count the pods that have a version.
 //!
@@ -8,10 +8,14 @@
 //! - A token that allows only reports may write one key in each request.
 //! - Reports have a memory limit of their own. `storage/capacity.rs` calls `is_report` to count them separately.
 //!
-//! Otherwise reports are ordinary values under `.overlay/reports/`, whose content the daemon never reads.
+//! A report has the hash of a key's content, and that hash is enough to download the content. So only those who may read
+//! the key get its reports. Otherwise reports are ordinary values under `.overlay/reports/`.
+
+use serde::Deserialize;
 
 use super::entry::{Entry, Kind};
 use crate::grant::REPORT_PREFIX;
+use crate::identity::TopicFilter;
 use crate::status::{Rejection, Status};
 
 /// The most bytes of a report's content.
@@ -30,6 +34,31 @@ pub const ONE_AT_A_TIME: Rejection =
 /// A mark is neither, even under the reports' prefix.
 pub fn is_report(entry: &Entry) -> bool {
     entry.key_bytes().starts_with(REPORT_PREFIX.as_bytes()) && !entry.is_mark()
+}
+
+/// Whether a key or prefix includes the key of some report.
+pub fn may_match(filter: &TopicFilter) -> bool {
+    let is_wider = filter.prefix().is_some_and(|prefix| REPORT_PREFIX.starts_with(prefix));
+    is_wider || filter.as_str().starts_with(REPORT_PREFIX)
+}
+
+/// The key that a report is about. None for a tombstone, and for any other value.
+pub fn subject(entry: &Entry) -> Option<TopicFilter> {
+    /// What every format of a report has.
+    #[derive(Deserialize)]
+    struct Head {
+        key: TopicFilter,
+    }
+    if !is_report(entry) {
+        return None;
+    }
+    let head: Head = serde_json::from_slice(entry.content()).ok()?;
+    Some(head.key)
+}
+
+/// Whether an entry is a report about a key that a token with these `readable` keys may not read.
+pub fn is_hidden(entry: &Entry, readable: &[TopicFilter]) -> bool {
+    subject(entry).is_some_and(|key| !readable.iter().any(|granted| granted.covers(&key)))
 }
 
 /// How many keys the clients of a daemon have set or deleted, for the daemon's statistics.

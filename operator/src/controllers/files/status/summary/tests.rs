@@ -367,3 +367,22 @@ fn doubtful_entries_are_named_until_they_are_corrected() {
     assert_eq!(of_new_leader.doubtful_entries, named.doubtful_entries);
     assert_eq!(compute(&[], &named).doubtful_entries, None);
 }
+
+#[test]
+fn only_a_config_map_shows_its_whole_hash() {
+    let observed = with_pods(vec![(healthy(), FollowerState::Refused)]);
+    let whole = first_status(&plan(), &observed);
+    assert_eq!(whole.files[0].content, Some(NEW.to_string()));
+
+    // The failure outlasts its pod, whether the previous status has the whole hash or its beginning.
+    let plan = Plan { config_maps: Vec::new(), ..plan() };
+    let mut previous = whole;
+    for _ in 0..2 {
+        previous = FilesStatus::compute(&plan, &with_pods(Vec::new()), &previous, at(61));
+        let file = &previous.files[0];
+        let change = file.last_change.as_ref().unwrap();
+        assert_eq!(file.content.as_deref(), Some("b3:0202020202020202"));
+        assert_eq!(change.content, "b3:0202020202020202");
+        assert_eq!(change.failures.len(), 1);
+    }
+}

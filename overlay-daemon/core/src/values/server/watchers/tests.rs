@@ -3,9 +3,11 @@
 use std::cell::RefCell;
 
 use overlay_protocol::config::ValueLimits;
+use overlay_protocol::grant::{Claims, Principal, SignedBy, TokenKey};
 use overlay_protocol::identity::TenantId;
 use overlay_protocol::values::model::entry::{Entry, Kind, Stamp, Version};
 use proptest::prelude::*;
+use serde_json::json;
 
 use super::*;
 use crate::gossip::LinkId;
@@ -68,6 +70,14 @@ fn stream(session: u64) -> StreamId {
     StreamId { session, corr_id: 3 }
 }
 
+/// A token that may read all keys.
+fn grant() -> Grant {
+    let claims = json!({ "aud": "spiffe://a/b", "sub": "local", "tenants": ["0"], "read": ["*"], "nbf": 0, "exp": 1 });
+    let claims: Claims = serde_json::from_value(claims).unwrap();
+    let mesh = claims.aud.clone();
+    Grant::new(claims, SignedBy { key: TokenKey([0; 32]), generation: 0 }, &mesh, &Principal::Local, 0).unwrap()
+}
+
 fn standing(is_full: bool) -> Standing {
     Standing { doubt: None, is_full, horizon: ValueTable::new().horizon, sources: Vec::new() }
 }
@@ -87,7 +97,7 @@ fn set(table: &mut ValueTable, key: &str, now_ms: u64) {
 fn an_update_is_not_withheld_if_it_has_only_filled_the_session() {
     let table = ValueTable::new();
     let mut watchers = Watchers::default();
-    watchers.add_watch(stream(1), &["a".parse().unwrap()], ClientVersion::Unnamed, &table);
+    watchers.add_watch(stream(1), &["a".parse().unwrap()], ClientVersion::Unnamed, &grant(), &table);
     for (is_full, room, is_withheld) in [(false, 1, false), (true, 0, true), (true, 1, false)] {
         watchers.flush(&table, standing(is_full), &mut Vec::new(), &mut Sessions::with_room(room));
         assert_eq!(watchers.may_withhold_update(stream(1)), is_withheld, "room for {room}");
@@ -99,7 +109,7 @@ fn a_change_costs_nothing_for_the_watches_of_other_keys() {
     let mut table = ValueTable::new();
     let mut watchers = Watchers::default();
     for (session, keys) in [(1, "conf"), (2, "conf"), (3, "reports/*"), (4, "*")] {
-        watchers.add_watch(stream(session), &[keys.parse().unwrap()], ClientVersion::Named, &table);
+        watchers.add_watch(stream(session), &[keys.parse().unwrap()], ClientVersion::Named, &grant(), &table);
     }
     watchers.flush(&table, standing(false), &mut Vec::new(), &mut Sessions::with_room(100));
     watchers.remove(stream(4));
@@ -117,7 +127,7 @@ fn a_full_session_ends_only_the_watch_that_may_have_missed_a_deletion() {
     let mut table = ValueTable::new();
     let mut watchers = Watchers::default();
     for (session, key) in [(1, "changed"), (2, "other")] {
-        watchers.add_watch(stream(session), &[key.parse().unwrap()], ClientVersion::Named, &table);
+        watchers.add_watch(stream(session), &[key.parse().unwrap()], ClientVersion::Named, &grant(), &table);
     }
     watchers.flush(&table, standing(false), &mut Vec::new(), &mut Sessions::with_room(100));
     set(&mut table, "changed", 1);
@@ -170,8 +180,8 @@ proptest! {
         for (now_ms, step) in (1..).zip(steps) {
             match step {
                 Step::Watch(keys) => {
-                    watchers.add_watch(stream(now_ms), &keys, ClientVersion::Named, &table);
-                    reference.add_watch(stream(now_ms), &keys, ClientVersion::Named, &table);
+                    watchers.add_watch(stream(now_ms), &keys, ClientVersion::Named, &grant(), &table);
+                    reference.add_watch(stream(now_ms), &keys, ClientVersion::Named, &grant(), &table);
                 }
                 Step::Remove(session) => {
                     watchers.remove(stream(session));

@@ -378,3 +378,42 @@ fn only_unwatched_values_are_evictable_and_only_an_answering_daemon_reloads_them
     view.mirror(id).unwrap().handle_disconnected(TIME);
     assert!(!view.can_reload(TIME.now));
 }
+
+const REPORT_KEY: &str = ".overlay/reports/vault/pod/0";
+const REPORTS: &str = ".overlay/reports/*";
+
+/// A report about the key `secret`.
+fn report() -> Entry {
+    let draft = Entry::new(Kind::Bytes, REPORT_KEY, "", br#"{"format": 1, "key": "secret"}"#, None).unwrap();
+    draft.stamped(value(REPORT_KEY, 2_000).stamp())
+}
+
+#[test]
+fn no_token_gets_the_reports_that_a_daemon_has_sent_for_another() {
+    let mut view = View::default();
+    let early = add_accepted_mirror(&mut view, &[REPORTS], DAEMON);
+    load(&mut view, early, &[REPORTS], &[]);
+    let allowed = add_accepted_mirror(&mut view, &["*"], DAEMON);
+    load(&mut view, allowed, &[REPORTS], &[report()]);
+    let late = add_accepted_mirror(&mut view, &[REPORTS], DAEMON);
+    view.inherit(late, allowed, TIME.now);
+    load(&mut view, late, &[REPORTS], &[]);
+
+    assert_eq!(get(&mut view, allowed, REPORT_KEY), Some(vec![report()]));
+    assert_eq!(get(&mut view, early, REPORT_KEY), Some(Vec::new()));
+    assert_eq!(get(&mut view, late, REPORT_KEY), Some(Vec::new()));
+    assert_eq!(view.handle_read(&REPORT_KEY.parse().unwrap(), &update(&[]), TIME).unwrap().values, []);
+}
+
+#[test]
+fn reports_are_listed_again_only_if_the_permissions_have_changed() {
+    for (readable, after) in [(&[REPORTS][..], Some(POSITION)), (&[REPORTS, "secret"], None)] {
+        let mut view = View::default();
+        let id = add_accepted_mirror(&mut view, &[REPORTS], DAEMON);
+        load(&mut view, id, &[REPORTS], &[]);
+        view.mirror(id).unwrap().handle_rights(&filters(readable));
+        view.mirror(id).unwrap().handle_start(DAEMON, Mode::Changing, TIME.now);
+        view.handle_update(id, update(&[]), TIME).unwrap();
+        assert_eq!(next_change(&mut view, id).after, after, "{readable:?}");
+    }
+}

@@ -135,7 +135,8 @@ pub struct Permissions {
     #[schemars(schema_with = "topics")]
     pub subscribe: Vec<TopicFilter>,
     /// The permissions for objects, which are blobs that are stored in the mesh under their hash. With get, the holder
-    /// may read any object whose name it knows. With put, it may store objects and remove any object. At most 2. A
+    /// may read any object whose name it knows. With put, it may store objects, and remove those that no value uses.
+    /// At most 2. A
     /// change issues new tokens, which reach running pods without a restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 2))]

@@ -8,7 +8,7 @@ use crate::{ObjectError, PutOptions};
 const NOT_FOUND: status::Rejection = status::Rejection::new(Status::NotFound, "no daemon has it");
 
 async fn answer_not_found(daemon: &mut ScriptedDaemon) {
-    let (start, _) = daemon.start().await;
+    let start = daemon.receive().await.unwrap();
     daemon.ok(&start, Vec::new()).await;
     daemon.reject(&start, &NOT_FOUND, true).await;
 }

@@ -209,7 +209,7 @@ fn the_object_of_a_value_is_marked_and_cannot_be_removed() -> Result<()> {
     let token = target.token()?;
     let send = |method, path: &str, body: &str| target.sidecar.send(method, path, body, &[("authorization", &token)]);
     let command = |arguments: &[&str]| objects::command(&target.daemon.socket, arguments);
-    for (path, is_used) in [("/values/prod", true), ("/objects", false)] {
+    for (path, is_used) in [("/objects", false), ("/values/prod", true)] {
         let store = |letter: &str| {
             let content = path.to_owned() + &letter.repeat(100_000);
             ensure!(send("PUT", path, &content)?.status().is_success());

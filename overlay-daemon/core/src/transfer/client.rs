@@ -235,7 +235,8 @@ impl Client {
         match goal {
             Goal::Has => return Ok(StepOutcome::Finished(offer)),
             Goal::Remove => {
-                if offer.description.lease.is_some_and(|lease| lease.claim.is_open(now_ms)) {
+                // Only keepers follow a claim. The lease of a cached copy may be outdated.
+                if offer.is_keeper && offer.description.has_open_claim(now_ms) {
                     return Err(CLAIMED_FOR_VALUE.into());
                 }
                 // The put may have been stamped by a clock that is ahead of this one.

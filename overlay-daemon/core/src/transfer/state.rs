@@ -42,7 +42,8 @@ impl State {
             cx.peer_streams.broadcast_except(key.tenant, from, &ObjectRecord::Remove(key.name, at_ms));
         }
         let Some(copy) = copies.get_mut(key).filter(|copy| copy.description.put_at_ms <= at_ms) else { return };
-        if cx.named.contains(key) {
+        let is_awaited = copy.role.is_keeper() && copy.description.has_open_claim(cx.time.unix_ms);
+        if cx.named.contains(key) || is_awaited {
             // The daemon that accepted the removal lacked the value, as behind a cut. The value counts as a later put.
             copy.description.put_at_ms = at_ms + 1;
             copies.save(cx, key);

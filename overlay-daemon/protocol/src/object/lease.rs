@@ -25,14 +25,6 @@ pub struct Claim {
     pub need: Need,
 }
 
-impl Claim {
-    /// Whether its value may exist or still come, even if this daemon has none. A claim counts for one lease, since the
-    /// news of its release can get lost.
-    pub fn is_open(self, now_ms: u64) -> bool {
-        self.need != Need::Released && now_ms < self.at_ms.saturating_add(LEASE_MS)
-    }
-}
-
 /// Says in which part of its lifetime an object may be evicted for other objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {

@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::{Buf, BufMut, Bytes};
 
 use super::census::{CensusId, Counted, Subject, Tally};
-use super::lease::{Lease, Need};
+use super::lease::{LEASE_MS, Lease, Need};
 use super::name::ObjectName;
 use super::tree::Layout;
 use crate::frame::CHUNK_BYTES;
@@ -337,6 +337,13 @@ impl Description {
             Subject::Copy | Subject::Keeper | Subject::NearbyKeeper | Subject::Superseded => {}
         }
         self.expires_at_ms = self.expires_at_ms.max(subject.expiry_ms().unwrap_or(0));
+    }
+
+    /// Whether a value that names the object may exist or still come, even if this daemon has none. A claim counts for
+    /// one lease, since the news of its release can get lost.
+    pub fn has_open_claim(&self, now_ms: u64) -> bool {
+        let Some(Lease { claim, .. }) = self.lease else { return false };
+        claim.need != Need::Released && now_ms < claim.at_ms.saturating_add(LEASE_MS)
     }
 
     /// The lease follows everything else in a record or a manifest. Without one, this is empty.

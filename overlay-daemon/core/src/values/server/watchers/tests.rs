@@ -4,7 +4,7 @@ use std::cell::RefCell;
 
 use overlay_protocol::config::ValueLimits;
 use overlay_protocol::grant::{Claims, Principal, SignedBy, TokenKey};
-use overlay_protocol::identity::TenantId;
+use overlay_protocol::identity::{SpiffeId, TenantId};
 use overlay_protocol::values::model::entry::{Entry, Kind, Stamp, Version};
 use proptest::prelude::*;
 use serde_json::json;
@@ -72,9 +72,9 @@ fn stream(session: u64) -> StreamId {
 
 /// A token that may read all keys.
 fn grant() -> Grant {
-    let claims = json!({ "aud": "spiffe://a/b", "sub": "local", "tenants": ["0"], "read": ["*"], "nbf": 0, "exp": 1 });
+    let mesh: SpiffeId = "spiffe://example.org/ns/shop/overlaynode/mesh".parse().unwrap();
+    let claims = json!({ "aud": mesh, "sub": "local", "tenants": ["0"], "read": ["*"], "nbf": 0, "exp": 1 });
     let claims: Claims = serde_json::from_value(claims).unwrap();
-    let mesh = claims.aud.clone();
     Grant::new(claims, SignedBy { key: TokenKey([0; 32]), generation: 0 }, &mesh, &Principal::Local, 0).unwrap()
 }
 

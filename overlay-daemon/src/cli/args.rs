@@ -236,9 +236,9 @@ pub enum StatusFormat {
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Daemon")]
 pub struct SocketArgs {
-    /// The daemon's Unix socket [env: OVERLAY_SOCKET] [default: /run/overlay/overlay.sock, or the
-    /// socket of a daemon of 'overlay-operator local': the only one, or one in the mesh of OVERLAY_TOKEN_FILE.
-    /// Without any, the sidecar at OVERLAY_URL is used]
+    /// The daemon's Unix socket [env: OVERLAY_SOCKET] [default: /run/overlay/overlay.sock, or else the sidecar at
+    /// OVERLAY_URL, or else a daemon of 'overlay-operator local'. 'status', 'members' and 'list' prefer that daemon to
+    /// the sidecar]
     #[arg(long, value_name = "PATH")]
     pub socket: Option<PathBuf>,
     /// File with the capability token [env: OVERLAY_TOKEN_FILE] [default: the file 'token' in the folder of the

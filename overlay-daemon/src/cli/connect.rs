@@ -17,6 +17,12 @@ pub(super) async fn connect(args: &TargetArgs) -> Result<(Client, TokenFile), Cl
     open(locate(args)?).await.map_err(|error| error.with_key_options(&args.remote))
 }
 
+/// The same for a command that needs the action `admin`, which no application has. It prefers a daemon of
+/// `overlay-operator local` to the sidecar.
+pub(super) async fn connect_as_admin(args: &TargetArgs) -> Result<(Client, TokenFile), CliError> {
+    open(locate_daemon_first(args)?).await.map_err(|error| error.with_key_options(&args.remote))
+}
+
 /// Connects to a daemon on this machine.
 pub(super) async fn connect_local(args: &SocketArgs) -> Result<(Client, TokenFile), CliError> {
     open(locate_local(args)?).await
@@ -31,6 +37,18 @@ async fn open((client, token_file): (Client, TokenFile)) -> Result<(Client, Toke
 
 /// The client of [`connect`], before it has connected.
 pub(super) fn locate(args: &TargetArgs) -> Result<(Client, TokenFile), CliError> {
+    // An application gets no daemon's token on a laptop, so that what fails in its pod also fails here.
+    if args.remote.connect.is_empty()
+        && Environment::of_process().is_application(&args.local)
+        && let Some(sidecar) = locate_sidecar(args)
+    {
+        return Ok(sidecar);
+    }
+    locate_daemon_first(args)
+}
+
+/// A client of a daemon. Only if there is none to choose, it is one of the sidecar of `OVERLAY_URL`.
+fn locate_daemon_first(args: &TargetArgs) -> Result<(Client, TokenFile), CliError> {
     let environment = Environment::of_process();
     if args.remote.connect.is_empty() {
         return match (locate_local(&args.local), &environment.url) {

@@ -90,14 +90,23 @@ impl Environment {
         }
     }
 
+    /// Whether the command runs as an application: it has a sidecar and a token for it, and no socket of its own.
+    pub(super) fn is_application(&self, args: &SocketArgs) -> bool {
+        let has_sidecar_token = || self.token_file(args, None).is_ok_and(|file| is_for_certificates(&file));
+        self.url.is_some() && self.own_socket(args).is_none() && has_sidecar_token()
+    }
+
+    /// The socket that is named, else the pod's.
+    fn own_socket(&self, args: &SocketArgs) -> Option<PathBuf> {
+        let named = args.socket.clone().or_else(|| self.socket.clone().map(Into::into));
+        named.or_else(|| self.pod_socket.exists().then(|| self.pod_socket.clone()))
+    }
+
     /// The socket to connect to: the one that is named, else the pod's, else that of the only local
     /// daemon, or of one in the mesh that `OVERLAY_TOKEN_FILE` belongs to.
     pub(super) fn socket(&self, args: &SocketArgs) -> Result<PathBuf, LocateError> {
-        if let Some(path) = args.socket.clone().or_else(|| self.socket.clone().map(Into::into)) {
+        if let Some(path) = self.own_socket(args) {
             return Ok(path);
-        }
-        if self.pod_socket.exists() {
-            return Ok(self.pod_socket.clone());
         }
         let mut searched = vec![format!("{}: does not exist", self.pod_socket.display())];
         let mut live = Vec::new();

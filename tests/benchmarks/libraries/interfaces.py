@@ -22,6 +22,8 @@ from typing import Any
 
 TITLES = ["With the servers", "Peer", "Wall time", "÷ peer", "CPU time of all programs", "÷ peer"]
 DEADLINE = 60
+# Without the sidecar's URL, our commands use the daemon's socket.
+AT_DAEMON = os.environ | {"OVERLAY_URL": ""}
 
 
 @dataclass
@@ -79,7 +81,7 @@ class Setting:
         return request
 
     def start(self, *words: str | Path) -> int:
-        process = self.stack.enter_context(subprocess.Popen(daemon(*words), stderr=subprocess.DEVNULL))
+        process = self.stack.enter_context(subprocess.Popen(daemon(*words), env=AT_DAEMON, stderr=subprocess.DEVNULL))
         self.stack.callback(process.terminate)
         return process.pid
 
@@ -107,7 +109,7 @@ def daemon(*words: str | Path) -> list[str | Path]:
 
 
 def command(words: list[str | Path]) -> Callable[[], object]:
-    return lambda: subprocess.run(words, check=True, capture_output=True, timeout=DEADLINE)
+    return lambda: subprocess.run(words, env=AT_DAEMON, check=True, capture_output=True, timeout=DEADLINE)
 
 
 def subject(path: str, size: int) -> str:

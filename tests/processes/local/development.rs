@@ -33,6 +33,41 @@ fn a_command_gets_the_default_mesh_and_its_exit_code_is_passed_on() -> Result<()
     Ok(())
 }
 
+#[test]
+fn a_command_has_the_permissions_of_the_application_unless_it_inspects_a_daemon() -> Result<()> {
+    let folder = runtime_folder()?;
+    let spec =
+        "replicas: 2, readiness: {minPeers: 1}, sidecar: {publish: [news], values: {read: [flag], write: [flag]}}";
+    fs::write(folder.path().join("mesh.yaml"), one_mesh("mesh", profile::primary(), spec))?;
+    let script = r#"
+        allowed() { "$CLIENT" "$@" >&2 || echo "refused: $*"; }
+        refused() { "$CLIENT" "$@" 2>&1 | grep -q 403 || echo "allowed: $*"; }
+        allowed pub news hello --timeout 2m
+        allowed value set flag on --timeout 2m
+        allowed value follow flag followed --once --timeout 2m
+        refused pub orders hello
+        refused sub news --since 1m --count 1
+        refused value set other on
+        refused value get other
+        refused value sync mesh.yaml other
+        refused value status flag
+        "$OPERATOR" token create --file mesh.yaml --sidecar --publish news > no-objects
+        (export OVERLAY_TOKEN_FILE=no-objects; refused put mesh.yaml)
+        allowed members
+        allowed list
+        "$CLIENT" status | grep -q ^queues || echo "status has no report"
+
+        OVERLAY_URL= "$CLIENT" value set other on >&2 || echo "refused without the URL"
+        allowed value set other on --socket overlay/default.mesh-1/overlay.sock
+        "$OPERATOR" token create --file mesh.yaml --publish orders > for-socket
+        allowed pub orders hello --token-file for-socket
+        refused pub news hello --token-file for-socket"#;
+    let mut run = local(folder.path(), &["mesh.yaml", "--ready-timeout", "5m", "--", "sh", "-c", script])?;
+    let output = run.env("OPERATOR", programs::built("overlay-operator")?).output()?;
+    ensure!(output.status.success() && output.stdout.is_empty(), "{output:?}");
+    Ok(())
+}
+
 /// The second run is started by the command of the first, so both run at once.
 #[test]
 fn runs_with_a_command_get_a_mesh_each() -> Result<()> {
@@ -67,6 +102,12 @@ fn a_command_does_not_take_a_local_mesh_for_the_sidecars_mesh_of_the_same_name()
     set.args(["value", "set", "flag", "on"]).env("XDG_RUNTIME_DIR", namesake.folder());
     objects::output(set.env("OVERLAY_URL", text("url")?).env("OVERLAY_TOKEN_FILE", text("token_file")?))?;
     assert_eq!(objects::output(&mut objects::command(&remote_daemons[0].socket, &["value", "get", "flag"])?)?, "on");
+
+    let mut status = programs::daemon()?;
+    status.arg("status").env("XDG_RUNTIME_DIR", namesake.folder());
+    let report =
+        objects::output(status.env("OVERLAY_URL", text("url")?).env("OVERLAY_TOKEN_FILE", text("token_file")?))?;
+    ensure!(report.starts_with("The sidecar reaches a daemon"), "{report}");
     Ok(())
 }
 

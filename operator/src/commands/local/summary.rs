@@ -10,8 +10,6 @@ use super::plan::{Daemon, Sidecar};
 use super::table::{self, Row};
 use crate::api::Permissions;
 
-const FIRST_MESSAGE: &str = "Subscribe in another shell, then publish in a third:";
-
 pub(super) fn addresses(members: &[Member]) -> (Vec<ReadyDaemon<'_>>, Vec<ReadySidecar<'_>>) {
     let daemons = members.iter().filter_map(|member| member.program.daemon()).map(ready_daemon);
     (daemons.collect(), members.iter().filter_map(|member| member.program.sidecar()).map(ready_sidecar).collect())
@@ -21,17 +19,14 @@ pub(super) fn addresses(members: &[Member]) -> (Vec<ReadyDaemon<'_>>, Vec<ReadyS
 pub(super) fn next_steps(members: &[Member], daemon_program: &Path) -> Vec<String> {
     let mut daemons = members.iter().filter_map(|member| member.program.daemon());
     let Some(first) = daemons.next() else { return Vec::new() };
-    let exports = exports(members);
-    let first_message = if exports.is_empty() {
+    let first_message = first_message_after_export(daemon_program, members).unwrap_or_else(|| {
         // Both daemons must belong to the same mesh.
         let publisher = daemons.rfind(|daemon| daemon.node == first.node).unwrap_or(first);
         first_message_by_socket(daemon_program, first, publisher)
-    } else {
-        first_message_after_export(daemon_program, members)
-    };
+    });
 
     let mut lines = vec![String::new()];
-    lines.extend(exports);
+    lines.extend(exports(members));
     lines.push(format!("Each daemon serves /readyz and /metrics: http://{}/metrics", first.admin));
     lines.extend(first_message);
     lines.push("Ctrl-C stops everything.".to_owned());
@@ -56,29 +51,27 @@ fn exports(members: &[Member]) -> Vec<String> {
 
 fn first_message_by_socket(program: &Path, subscriber: &Daemon, publisher: &Daemon) -> Vec<String> {
     let [subscribe, publish] = table::example_commands(program, &subscriber.socket, &publisher.socket);
-    vec![FIRST_MESSAGE.to_owned(), format!("  {subscribe}"), format!("  {publish}")]
+    let heading = "Subscribe in another shell, then publish in a third:".to_owned();
+    vec![heading, format!("  {subscribe}"), format!("  {publish}")]
 }
 
-/// The commands for a first message. Those with curl are left out unless a sidecar's permissions allow both.
-fn first_message_after_export(program: &Path, members: &[Member]) -> Vec<String> {
-    let program = table::shell_quote(program);
-    let mut lines =
-        vec![FIRST_MESSAGE.to_owned(), format!("  {program} sub news"), format!("  {program} pub news hello")];
-    lines.push(
-        "These commands use a daemon's own token, so the permissions of spec.sidecar don't limit them.".to_owned(),
-    );
-    let example = members.iter().find_map(|member| {
+/// The commands for a first message as an application. None unless a sidecar's permissions allow both.
+fn first_message_after_export(program: &Path, members: &[Member]) -> Option<Vec<String>> {
+    let (sidecar, topic) = members.iter().find_map(|member| {
         let topic = example_topic(&member.program.sidecar()?.permissions)?;
         Some((&member.label, topic))
-    });
-    if let Some((sidecar, topic)) = example {
-        // With http_proxy set, curl would send the token there.
-        let curl = "curl --noproxy '*' -H \"Authorization: Bearer $(cat $OVERLAY_TOKEN_FILE)\"";
-        lines.push(format!("Or over HTTP, like an application of {sidecar}:"));
-        lines.push(format!("  {curl} -N \"$OVERLAY_URL/messages?topic={topic}\""));
-        lines.push(format!("  {curl} -d hello $OVERLAY_URL/topics/{topic}"));
-    }
-    lines
+    })?;
+    let program = table::shell_quote(program);
+    // With http_proxy set, curl would send the token there.
+    let curl = "curl --noproxy '*' -H \"Authorization: Bearer $(cat $OVERLAY_TOKEN_FILE)\"";
+    Some(vec![
+        format!("As an application of {sidecar}, subscribe in one shell, then publish in another:"),
+        format!("  {program} sub {topic}"),
+        format!("  {program} pub {topic} hello"),
+        "Or over HTTP:".to_owned(),
+        format!("  {curl} -N \"$OVERLAY_URL/messages?topic={topic}\""),
+        format!("  {curl} -d hello $OVERLAY_URL/topics/{topic}"),
+    ])
 }
 
 /// A topic that is allowed for both publishing and subscribing: `news`, or else one that is made from a permission.
@@ -92,7 +85,8 @@ fn example_topic(Permissions { publish, subscribe, .. }: &Permissions) -> Option
 
 /// Whether the topic can stand as it is in a shell's command and in a URL.
 fn needs_no_escape(topic: &str) -> bool {
-    topic.chars().all(|character| character.is_ascii_alphanumeric() || "._-/:".contains(character))
+    let is_plain = |character: char| character.is_ascii_alphanumeric() || "._-/:".contains(character);
+    topic.chars().all(is_plain) && !topic.starts_with('-')
 }
 
 fn ready_daemon(daemon: &Daemon) -> ReadyDaemon<'_> {
@@ -136,7 +130,7 @@ mod tests {
             ("orders news", "*", Some("news")),
             ("orders.*", "*", Some("orders.news")),
             ("audit orders.*", "orders.paid", Some("orders.paid")),
-            ("$(id) a&b orders", "*", Some("orders")),
+            ("$(id) a&b -q orders", "*", Some("orders")),
             ("news", "orders", None),
         ] {
             let permissions =

@@ -10,15 +10,16 @@ use overlay_service::table;
 use overlay_sidecar::format::time::rfc3339;
 use serde_json::json;
 
-use super::Target;
 use super::args::ListArgs;
+use super::objects_of;
 use crate::cli::args::StatusFormat;
+use crate::cli::connect::connect_as_admin;
 use crate::cli::error::CliError;
 
 pub(in crate::cli) async fn list(args: ListArgs) -> Result<(), CliError> {
-    let target = Target::connect(&args.common, true).await?;
-    let listed = target.objects.list().await;
-    let (mut holdings, capacity) = listed.map_err(|error| CliError::from(error).with_token_file(&target.token_file))?;
+    let (client, token_file) = connect_as_admin(&args.common.target).await?;
+    let listed = objects_of(client, &args.common).await.list().await;
+    let (mut holdings, capacity) = listed.map_err(|error| CliError::from(error).with_token_file(&token_file))?;
     holdings.sort_by_key(|holding| (Reverse(holding.is_kept), Reverse(holding.layout.size)));
     let text = match args.output {
         StatusFormat::Json => holdings.iter().map(json_line).collect(),

@@ -9,7 +9,7 @@ use std::fmt::Display;
 use std::io;
 
 use futures::{StreamExt, stream};
-use overlay_client::{ObjectError, ObjectInfo, ObjectName, Objects, TokenFile};
+use overlay_client::{Client, ObjectError, ObjectInfo, ObjectName, Objects, TokenFile};
 use overlay_service::stdout::write_text;
 
 use super::args::StatusFormat;
@@ -28,6 +28,13 @@ pub(super) use put::put;
 /// Objects that a command deals with at the same time.
 const AT_ONCE: usize = 4;
 
+/// The objects of the tenant in `args`. They have sessions of their own, so this closes the client's.
+async fn objects_of(client: Client, args: &ObjectArgs) -> Objects {
+    let objects = client.with_tenant(args.tenant).objects().with_timeout(args.timeout);
+    client.close().await;
+    objects
+}
+
 /// What the commands share.
 struct Target {
     objects: Objects,
@@ -38,8 +45,7 @@ struct Target {
 impl Target {
     async fn connect(args: &ObjectArgs, is_quiet: bool) -> Result<Self, CliError> {
         let (client, token_file) = connect(&args.target).await?;
-        let objects = client.with_tenant(args.tenant).objects().with_timeout(args.timeout);
-        client.close().await;
+        let objects = objects_of(client, args).await;
         Ok(Self { objects, token_file, progress: ProgressBars::new(is_quiet) })
     }
 

@@ -23,8 +23,8 @@ bytes.
 Examples:
   overlay-daemon value set flags/checkout false
   overlay-daemon value set flags/limit 7 --json
-  overlay-daemon value set banner 'Sale today' --content-type text/plain
-  render-config | overlay-daemon value set config -
+  overlay-daemon value set flags/banner 'Sale today' --content-type text/plain
+  render-config | overlay-daemon value set edge/config -
   overlay-daemon value set models/prod --file model.bin
   overlay-daemon value set models/prod --object b3:…
 

@@ -5,13 +5,14 @@ use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use overlay_tests::local_mesh::{self, Daemon, Mesh, one_mesh};
 use overlay_tests::ports::free_ports;
 use overlay_tests::process::Process;
 use overlay_tests::wait::{self, Poll};
 use overlay_tests::{manual, objects, profile, programs, status};
 use rustix::process::Signal;
+use serde_json::Value;
 
 /// Messages that are awaited before the daemon is killed, and after it.
 const MESSAGES: usize = 5;
@@ -103,6 +104,43 @@ fn every_replica_runs_a_new_model() -> Result<()> {
         ensure!(pods.last().is_some_and(|(late, _)| late.log().matches("running").count() == 1));
     }
     Ok(())
+}
+
+/// The init containers of `deploy/examples/model` run again after a restart of the node, with the volume from before.
+#[test]
+fn a_pod_that_has_a_model_starts_without_the_mesh() -> Result<()> {
+    let mesh = Mesh::start(&one_mesh("mesh", profile::primary(), "replicas: 1"))?;
+    let daemon = mesh.ready()?.remove(0);
+    let volume = mesh.folder().join("model").display().to_string();
+    let manifest = fs::read_to_string(source("../model/app.yaml"))?.replace(" /model/", &format!(" {volume}/"));
+    let deployment: Value = serde_saphyr::from_str(manifest.split("\n---\n").next().context("no Deployment")?)?;
+    let [follower] = deployment["spec"]["template"]["spec"]["initContainers"].as_array().map_or(&[][..], Vec::as_slice)
+    else {
+        bail!("the pod has not exactly one init container");
+    };
+    ensure!(follower["restartPolicy"] == "Always", "the pod would wait until its follower has succeeded");
+    let arguments: Vec<String> = serde_json::from_value(follower["args"].clone())?;
+    let probe: Vec<String> = serde_json::from_value(follower["startupProbe"]["exec"]["command"].clone())?;
+    let has_started =
+        || Ok(programs::command(programs::built(&probe[0])?).args(&probe[1..]).output()?.status.success());
+    let start_follower = |socket: &Path| {
+        Process::start("follower", &programs::built("overlay-daemon")?, &mesh.folder().join("follower"), |command| {
+            command.args(&arguments).env("OVERLAY_SOCKET", socket).env("OVERLAY_TOKEN_FILE", daemon.file("token"));
+        })
+    };
+
+    let mut first = start_follower(&daemon.socket)?;
+    wait_for_text(&first, 0, "has no value")?;
+    ensure!(!has_started()?, "the replica starts without a model");
+    let mut sync = objects::command(&daemon.socket, &["value", "sync"])?;
+    objects::output(sync.arg(source("../model/v1")).arg("models/prod"))?;
+    wait::until_true("the first model", has_started)?;
+    first.kill()?;
+
+    let mut second = start_follower(&mesh.folder().join("no-daemon.sock"))?;
+    wait_for_text(&second, 0, "waiting for the mesh")?;
+    ensure!(has_started()?, "the replica waits for the mesh");
+    second.check()
 }
 
 /// `deploy/examples/revocations`. A key is removed while the replica has no watch, and the mesh has no tombstone for it.

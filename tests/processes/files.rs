@@ -98,6 +98,13 @@ impl Site {
         failure(&self.value(words)?.output()?)
     }
 
+    /// The errors of a follower that must exit with 75.
+    fn leave_old_files(&self, words: &str) -> Result<String> {
+        let output = self.value(words)?.output()?;
+        ensure!(output.status.code() == Some(75), "{words}: {output:?}");
+        Ok(String::from_utf8(output.stderr)?)
+    }
+
     /// A command must give up for this reason. It is run again if its time was too short to get an answer.
     fn time_out(&self, words: &str, reason: &str) -> Result<()> {
         wait::until_text(reason, || self.fail(&format!("{words} --timeout 1s")))

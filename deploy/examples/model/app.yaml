@@ -9,11 +9,17 @@ spec:
       labels: {app: model-replica, overlay.rustyonions.io/sidecar: mesh}
     spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
-      # The replica starts once it has a model.
       initContainers:
-        - name: first-model
+        - name: follow
           image: registry.invalid/rustyonions/overlay-daemon:0.13.0
-          args: [value, follow, models/prod, /model/live/, --keep-previous, --once]
+          args: [value, follow, models/prod, /model/live/, --keep-previous]
+          restartPolicy: Always
+          # The replica starts once it has a model. After a restart of its node, that may be the one from before.
+          startupProbe:
+            exec: {command: [overlay-daemon, value, follow, models/prod, /model/live/, --present]}
+            periodSeconds: 1
+            timeoutSeconds: 5
+            failureThreshold: 86400
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts: [{name: model, mountPath: /model}]
       containers:
@@ -23,11 +29,6 @@ spec:
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           # The follower keeps its downloads beside this folder, where the replica doesn't see them.
           volumeMounts: [{name: app, mountPath: /app}, {name: model, mountPath: /model, subPath: live, readOnly: true}]
-        - name: follow
-          image: registry.invalid/rustyonions/overlay-daemon:0.13.0
-          args: [value, follow, models/prod, /model/live/, --keep-previous]
-          securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-          volumeMounts: [{name: model, mountPath: /model}]
       volumes: [{name: app, configMap: {name: model-example}}, {name: model, emptyDir: {}}]
 ---
 # Keeps the original in the mesh. A real model comes from a volume that is larger than a ConfigMap.

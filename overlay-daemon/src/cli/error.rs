@@ -57,6 +57,9 @@ pub(super) enum CliError {
     /// A key has no value.
     #[error("{0}")]
     Absent(String),
+    /// `value follow --once` leaves files that may be old.
+    #[error("{0}")]
+    Unconfirmed(String),
     /// Any other failure.
     #[error("{0}")]
     Failed(String),

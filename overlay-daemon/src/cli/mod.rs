@@ -61,6 +61,8 @@ const FAILED: u8 = 1;
 const USAGE: u8 = 2;
 /// Exit code if a key has no value. A script must be able to tell that from not knowing.
 const ABSENT: u8 = 3;
+/// Exit code if a follower leaves files that may be old. It is `EX_TEMPFAIL` of sysexits.h.
+const UNCONFIRMED: u8 = 75;
 
 /// The commands.
 #[derive(Debug, Subcommand)]
@@ -173,6 +175,7 @@ fn run_async(command: impl Future<Output = Result<(), CliError>>) -> ExitCode {
             ExitCode::from(match error {
                 CliError::Usage(_) => USAGE,
                 CliError::Absent(_) => ABSENT,
+                CliError::Unconfirmed(_) => UNCONFIRMED,
                 _ => FAILED,
             })
         }

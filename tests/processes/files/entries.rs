@@ -157,6 +157,24 @@ fn once_names_only_the_missing_keys_when_it_times_out() -> Result<()> {
 }
 
 #[test]
+fn once_updates_the_other_entries_if_one_keeps_old_files() -> Result<()> {
+    let site = Site::start("replicas: 1")?;
+    let entries = json!(["a", "b"].map(|name| json!({"key": format!("edge/{name}"), "path": name})));
+    site.run("set edge/a old")?;
+    site.run("set edge/b old")?;
+    site.run(&format!("follow --once --entries {entries}"))?;
+    site.run("delete edge/a")?;
+    site.run("set edge/b new")?;
+
+    let errors = site.leave_old_files(&format!("follow --once --entries {entries}"))?;
+    ensure!(errors.contains("error: cannot get a current value of edge/a."), "{errors}");
+    ensure!(site.read("a")? == "old" && site.read("b")? == "new");
+    fs::remove_file(site.path("b"))?;
+    site.run("delete edge/b")?;
+    site.time_out(&format!("follow --once --entries {entries}"), "edge/b was not applied")
+}
+
+#[test]
 fn once_reloads_a_program_for_one_entry_at_a_time() -> Result<()> {
     let site = Site::start("replicas: 1")?;
     let mut entries = Vec::new();

@@ -132,7 +132,7 @@ fn once_takes_a_file_or_says_why_not() -> Result<()> {
     }
     site.time_out("follow edge/absent out --once", "within --timeout")?;
     ensure!(fs::read_dir(site.path("out"))?.count() == 0);
-    site.run("follow edge/absent file --once")?;
+    site.leave_old_files("follow edge/absent file --once")?;
     ensure!(site.read("file")? == "true");
 
     let mut forbidden = site.follow("pod", "other/key", &[])?;

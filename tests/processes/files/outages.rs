@@ -45,6 +45,26 @@ fn files_outlast_the_whole_mesh_and_a_watching_source_brings_them_back() -> Resu
 }
 
 #[test]
+fn once_does_not_pass_the_files_of_an_earlier_run_off_as_current() -> Result<()> {
+    let mut site = Site::start("replicas: 1")?;
+    site.run("set edge/deny old")?;
+    site.run("follow edge/deny deny --once")?;
+    site.run("set edge/deny new")?;
+
+    let daemon = site.mesh.process_of(&site.daemons[0])?;
+    kill_process(daemon, Signal::STOP)?;
+    let timed_out = site.leave_old_files("follow edge/deny deny --once --timeout 100ms");
+    kill_process(daemon, Signal::CONT)?;
+    ensure!(timed_out?.contains("within --timeout") && site.read("deny")? == "old");
+
+    site.mesh.operator.stop()?;
+    site.write("token", "a.b.c")?;
+    let errors = site.leave_old_files("follow edge/deny deny --once --token-file token")?;
+    ensure!(errors.contains("may be old") && site.read("deny")? == "old", "{errors}");
+    site.run("follow edge/deny deny --present").map(drop)
+}
+
+#[test]
 fn a_source_that_is_held_up_after_its_reading_loses_to_a_later_write() -> Result<()> {
     let site = Site::start("replicas: 1")?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {

@@ -44,6 +44,15 @@ pub(super) enum Until {
     FirstVersionIfSet,
 }
 
+/// What a path has after a run with `--once`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnceOutcome {
+    /// The key's version, or nothing if the key is optional and has no value.
+    UpToDate,
+    /// Files that may be old, because no current daemon has a value for the key.
+    Unconfirmed,
+}
+
 /// How a member is connected to its tracker and its reporter.
 pub(super) struct Channels {
     pub(super) tracked: watch::Sender<Tracked>,
@@ -113,7 +122,7 @@ impl<'a> Driver<'a> {
     }
 
     /// Runs the loop until the condition `until` holds, or an error ends it.
-    pub(super) async fn run(&mut self) -> Result<(), FollowError> {
+    pub(super) async fn run(&mut self) -> Result<OnceOutcome, FollowError> {
         let mut turn = None;
         loop {
             self.take_snapshots().await;
@@ -196,11 +205,12 @@ impl<'a> Driver<'a> {
     }
 
     /// The result of a run with `--once`, which has a single member. None while the driver must continue.
-    fn final_result(&mut self) -> Option<Result<(), FollowError>> {
+    fn final_result(&mut self) -> Option<Result<OnceOutcome, FollowError>> {
         let key = &self.members.first()?.options.key;
         match (self.until, self.group.applier(0).completion()) {
             (Until::Stopped, _) | (_, Completion::Working) | (Until::FirstVersion, Completion::NoValue) => None,
-            (_, Completion::HasFiles | Completion::NoValue) => Some(Ok(())),
+            (_, Completion::Applied | Completion::NoValue) => Some(Ok(OnceOutcome::UpToDate)),
+            (_, Completion::Unconfirmed) => Some(Ok(OnceOutcome::Unconfirmed)),
             (_, Completion::Refused(content)) => {
                 Some(Err(FollowError::Refused(format!("{} of {key} was not applied", short_name(content)))))
             }

@@ -81,6 +81,7 @@ use reporter::Reporter;
 use tracker::Tracker;
 use turns::Turns;
 
+pub use driver::OnceOutcome;
 pub use failure::FollowError;
 pub use notify::{InvalidUrl, NotifyUrl};
 pub use options::{FollowOptions, Reload, ReportOptions};
@@ -139,7 +140,7 @@ impl Follower {
         }
         let ended = tokio::select! {
             Err(error) = try_join_all(connections) => Err(error.into()),
-            ended = driver.run() => ended,
+            Err(error) = driver.run() => Err(error),
             () = stop.cancelled() => Ok(()),
         };
 
@@ -205,20 +206,20 @@ impl Follower {
         followers.into_iter().position(|other| other.options.reload.as_ref() == Some(reload))
     }
 
-    /// Waits until each follower's path has its key's version, and writes no report. If the mesh has no usable value, a
-    /// version from an earlier run is enough. Followers that notify the same program take turns.
-    /// `on_done` gets the index of each follower that has finished.
+    /// Waits until each follower's path has its key's version, and writes no report. A follower that has files
+    /// of an earlier run doesn't wait for a mesh without a current value. Followers that notify the same program take
+    /// turns. `on_done` gets the index and the outcome of each follower that has finished.
     ///
     /// # Errors
     /// As [`Self::run`], or a version is refused. The other followers may then lack their versions.
-    pub async fn run_once(followers: &[Self], on_done: impl FnMut(usize)) -> Result<(), FollowError> {
+    pub async fn run_once(followers: &[Self], mut on_done: impl FnMut(usize, OnceOutcome)) -> Result<(), FollowError> {
         let all_turns: Vec<Turns> = followers.iter().map(|_| Turns::new()).collect();
         let runs = FuturesUnordered::new();
         for (index, follower) in followers.iter().enumerate() {
             let turns = &all_turns[follower.first_of_program(followers).unwrap_or(index)];
-            runs.push(follower.run_without_report(turns).map_ok(move |()| index));
+            runs.push(follower.run_without_report(turns).map_ok(move |outcome| (index, outcome)));
         }
-        let mut results = runs.map_ok(on_done);
+        let mut results = runs.map_ok(|(index, outcome)| on_done(index, outcome));
         let ended = results.by_ref().try_collect().await;
         // After a failure, the others go on until none has a turn. Ending one in its turn would leave a version in
         // place that the program has not seen, or has refused.
@@ -230,7 +231,7 @@ impl Follower {
     }
 
     /// Runs this follower as a group of one, until it has its first version.
-    async fn run_without_report(&self, turns: &Turns) -> Result<(), FollowError> {
+    async fn run_without_report(&self, turns: &Turns) -> Result<OnceOutcome, FollowError> {
         let until = if self.options.is_optional { Until::FirstVersionIfSet } else { Until::FirstVersion };
         let mut driver = Driver::new(turns, Acceptances::new(), until);
         let Channels { tracked, .. } = driver.add(&self.values, &self.options, &self.log).await?;

@@ -168,7 +168,7 @@ impl Pod {
             }
             let Some(action) = process.applier.poll_action(time) else {
                 assert!(process.applier.poll_timeout() > time, "the driver would spin");
-                let has_result = matches!(process.applier.completion(), Completion::HasFiles | Completion::Refused(_));
+                let has_result = !matches!(process.applier.completion(), Completion::Working | Completion::NoValue);
                 return (process.listener.answers() || !has_result).then_some(process);
             };
             if matches!(action, Action::Fetch(_)) && !process.store.is_attached() {

@@ -13,9 +13,10 @@ use crate::follower::freshness::WatchHealth;
 pub(crate) enum Completion {
     /// The run must continue.
     Working,
-    /// The path has the key's version. Or the mesh has no usable value, and the path has the files of an earlier run,
-    /// or a file that somebody else has written.
-    HasFiles,
+    /// The path has the key's version.
+    Applied,
+    /// The path has files, but no current daemon says that they are the key's. They usually come from an earlier run.
+    Unconfirmed,
     /// There are no files, and a current daemon has no value.
     NoValue,
     /// The version with this hash was refused.
@@ -33,8 +34,22 @@ impl Applier {
         };
         match &self.outcome().problem {
             Some(problem) if problem.refuses(key_version) => Completion::Refused(content),
-            _ if self.files.applied_key_version() == Some(key_version) => Completion::HasFiles,
+            _ if self.files.applied_key_version() == Some(key_version) => self.completion_with_value(),
             _ => Completion::Working,
+        }
+    }
+
+    /// Whether a run with `--once` can end now that the path has the watch's value.
+    fn completion_with_value(&self) -> Completion {
+        // A first run takes whatever its daemon has, as any read does, so that a program can start in a partial outage.
+        if !self.files.had_files_at_start {
+            return Completion::Applied;
+        }
+        // A later run is to bring the files up to date, and a daemon that is cut off may only repeat the old ones.
+        match self.watched.health {
+            WatchHealth::Awaited => Completion::Working,
+            WatchHealth::Doubtful => Completion::Unconfirmed,
+            WatchHealth::CurrentSince(_) => Completion::Applied,
         }
     }
 
@@ -56,7 +71,7 @@ impl Applier {
 
         // The program can start with whatever the path has, even with a single file that somebody else has changed.
         if self.has_files() || self.files.has_edited_file {
-            return Completion::HasFiles;
+            return Completion::Unconfirmed;
         }
 
         // Only a daemon that is current can tell that the key has no value.

@@ -17,6 +17,8 @@ pub(super) struct PathState {
     pub(super) in_place: Option<InPlace>,
     /// Whether the path was, at the follower's start, a single file that somebody else had changed.
     pub(super) has_edited_file: bool,
+    /// Whether the path had such a file, or an intact version, at the follower's start.
+    pub(super) had_files_at_start: bool,
     /// Whether the program had accepted the files that the last installation replaced.
     pub(super) has_accepted_predecessor: bool,
     /// The time of the last installation or rollback.
@@ -40,6 +42,7 @@ impl PathState {
         Self {
             in_place: stored.in_place,
             has_edited_file: stored.has_edited_file,
+            had_files_at_start: stored.in_place.is_some() || stored.has_edited_file,
             has_accepted_predecessor: false,
             switched_at: Duration::ZERO,
             key_version: None,

@@ -146,7 +146,7 @@ fn a_change_that_is_taken_back_during_its_download_is_not_installed() {
     script.expect(Action::Fetch(revision(6, B)), Ok(()), accepted(A));
     script.watch(revision(7, A));
     assert_eq!(script.next(), None);
-    assert_eq!(script.applier.completion(), Completion::HasFiles);
+    assert_eq!(script.applier.completion(), Completion::Applied);
 }
 
 #[test]

@@ -49,8 +49,9 @@ Examples:
   overlay-daemon value follow \\
       --entries '[{\"key\": \"a\", \"path\": \"/a/\"}, {\"key\": \"b\", \"path\": \"/b/\"}]'
 
-Exit code: 0 it was stopped, or --once or --present has a version; 1 a path or the token can't be used, or --once or \
---present has none; 2 wrong usage.";
+Exit code: 0 it was stopped, --once has the key's version, or --present has any version; 75 --once can't get the key's \
+current version, and leaves files that may be old; 1 a path or the token can't be used, the version of --once is \
+refused, or --once or --present has no files; 2 wrong usage.";
 
 const STATUS_HELP: &str = "\
 A follower is a 'value follow' process, which keeps files equal to a key. It counts as applied once it has reported \
@@ -176,8 +177,8 @@ pub struct FollowArgs {
     /// How long --check, --exec and --notify may each take
     #[arg(long, default_value = "60s", value_name = "DURATION", value_parser = parse_duration)]
     pub(super) command_timeout: Duration,
-    /// Exit once the first version is on the disk. If the mesh can't tell which version is current, the files of an
-    /// earlier run are accepted
+    /// Exit once the key's version is on the disk. With files of an earlier run, don't wait for a mesh that has no
+    /// current value, but exit with 75
     #[arg(long)]
     pub(super) once: bool,
     /// How long --once waits [default: without a limit]

@@ -1,10 +1,11 @@
 //! `overlay-daemon value follow`.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use overlay_client::{TokenFile, Values};
-use overlay_files::follower::{FollowError, FollowOptions, Follower, Limits, Reload, ReportOptions, has_version};
+use overlay_files::follower::{
+    FollowError, FollowOptions, Follower, Limits, OnceOutcome, Reload, ReportOptions, has_version,
+};
 use tokio::time::timeout;
 
 use super::args::FollowArgs;
@@ -25,17 +26,10 @@ pub(super) async fn run(args: FollowArgs) -> Result<(), CliError> {
     stderr::start_queue(stderr::print_dropped);
     let mut signals = catch_termination()?;
     if args.once {
-        let mut awaited: BTreeMap<usize, &str> = entries.iter().map(|entry| entry.key.as_str()).enumerate().collect();
-        let run = once(&args, &entries, |index| {
-            awaited.remove(&index);
-        });
-        let ended = tokio::select! {
-            ended = timeout(args.timeout.unwrap_or(Duration::MAX), run) => ended,
-            () = signals.next() => return Err(CliError::Failed("stopped before a version was there".to_owned())),
+        return tokio::select! {
+            ended = once(&args, &entries) => ended,
+            () = signals.next() => Err(CliError::Failed("stopped before a version was there".to_owned())),
         };
-        let keys: Vec<&str> = awaited.into_values().collect();
-        let late = || CliError::Failed(format!("{} was not applied within --timeout", keys.join(" or ")));
-        return ended.map_err(|_| late())?;
     }
     let (values, token_file) = if entries.iter().any(|entry| entry.own_volume.is_some()) {
         args.mesh.without_waiting()?
@@ -70,10 +64,40 @@ fn require_versions(entries: &[Entry]) -> Result<(), CliError> {
     if problems.is_empty() { Ok(()) } else { Err(CliError::Failed(problems.join("; "))) }
 }
 
-async fn once(args: &FollowArgs, entries: &[Entry], on_done: impl FnMut(usize)) -> Result<(), CliError> {
-    let (values, token_file) = args.mesh.connect_or_warn().await?;
-    let followers = followers(args, entries, &values)?;
-    Follower::run_once(&followers, on_done).await.map_err(|error| explain(error, &token_file))
+/// Brings each entry up to date once. [`CliError::Unconfirmed`] says that the program can start, but perhaps with old files.
+async fn once(args: &FollowArgs, entries: &[Entry]) -> Result<(), CliError> {
+    let mut outcomes = vec![None; entries.len()];
+    let run = async {
+        let (values, token_file) = args.mesh.connect_or_warn().await?;
+        let followers = followers(args, entries, &values)?;
+        let ended = Follower::run_once(&followers, |index, outcome| outcomes[index] = Some(outcome)).await;
+        ended.map_err(|error| explain(error, &token_file))
+    };
+    if let Ok(ended) = timeout(args.timeout.unwrap_or(Duration::MAX), run).await {
+        ended?;
+    }
+
+    let keys_with = |outcome: Option<OnceOutcome>| -> Vec<&str> {
+        let matching = entries.iter().zip(&outcomes).filter(|(_, own)| **own == outcome);
+        matching.map(|(entry, _)| entry.key.as_str()).collect()
+    };
+    let late = keys_with(None);
+    let unconfirmed = keys_with(Some(OnceOutcome::Unconfirmed));
+    let mut problems = Vec::new();
+    if !late.is_empty() {
+        problems.push(format!("{} was not applied within --timeout", late.join(" or ")));
+    }
+    if !unconfirmed.is_empty() {
+        problems.push(format!("cannot get a current value of {}", unconfirmed.join(" or ")));
+    }
+    if problems.is_empty() {
+        return Ok(());
+    }
+    let problems = problems.join("; ");
+    if !late.is_empty() && require_versions(entries).is_err() {
+        return Err(CliError::Failed(problems));
+    }
+    Err(CliError::Unconfirmed(format!("{problems}. The files on the disk stay, and may be old")))
 }
 
 fn followers(args: &FollowArgs, entries: &[Entry], values: &Values) -> Result<Vec<Follower>, CliError> {

@@ -43,15 +43,21 @@ impl Quota {
     }
 }
 
-/// The memory to reserve before [`read`]. Without a `Content-Length`, that is the limit of a body.
-pub(super) fn max_bytes(request: &Request) -> usize {
-    let size = request.body().size_hint().upper().and_then(|size| usize::try_from(size).ok());
-    size.unwrap_or(MAX_MESSAGE_BYTES).min(MAX_MESSAGE_BYTES)
+/// The most bytes that a body has: its `Content-Length`, or else `limit`. A length above the limit gets 413 with `too_large`.
+pub(super) fn size_within(request: &Request, limit: usize, too_large: &str) -> Result<usize, Problem> {
+    let Some(length) = request.body().size_hint().upper() else { return Ok(limit) };
+    let size = usize::try_from(length).ok().filter(|size| *size <= limit);
+    size.ok_or_else(|| Problem::new(StatusCode::PAYLOAD_TOO_LARGE, too_large))
+}
+
+/// The memory to reserve before [`read`]. It refuses a body that announces more than 1 MiB, so that none waits in vain.
+pub(super) fn max_bytes(request: &Request, too_large: &str) -> Result<usize, Problem> {
+    size_within(request, MAX_MESSAGE_BYTES, too_large)
 }
 
 /// Reads a body of at most 1 MiB. `too_large` says what that limit means for this request.
 pub(super) async fn read(budget: &Budget, request: Request, too_large: &str) -> Result<Bytes, Problem> {
-    let max_bytes = max_bytes(&request);
+    let max_bytes = max_bytes(&request, too_large)?;
     if request.body().size_hint().upper().is_none() {
         let (mut body, counted) = read_parts(budget, request, Vec::new(), max_bytes, too_large).await?;
         body.shrink_to_fit();

@@ -56,7 +56,7 @@ pub(super) async fn publish(sidecar: &Sidecar, topic: String, mut request: Reque
     let client = sidecar.client.with_token(token.token()).with_publish_timeout(ANSWER_TIMEOUT);
     // The body is read only once there is capacity for it, and a burst beyond the quota is refused before that. A repeated request
     // needs no capacity for another message, so it gets its answer during a burst too.
-    let bytes = bodies::max_bytes(&request);
+    let bytes = bodies::max_bytes(&request, TOO_LARGE)?;
     let (reservation, _permit) = if key.is_some_and(|key| sidecar.idempotency.knows(key)) {
         (None, Some(sidecar.bodies.reserve(bytes).await?))
     } else {

@@ -41,7 +41,7 @@ pub(super) async fn subscribe(
     let mut form = Vec::from(request.uri().query().unwrap_or_default());
     let is_post = request.method() == Method::POST;
     if is_post {
-        let _permit = sidecar.bodies.reserve(bodies::max_bytes(&request)).await?;
+        let _permit = sidecar.bodies.reserve(bodies::max_bytes(&request, FORM_TOO_LARGE)?).await?;
         let body = bodies::read(&sidecar.budget, request, FORM_TOO_LARGE).await?;
         form = [&form[..], b"&", body.trim_ascii_end()].concat();
     }

@@ -42,6 +42,34 @@ fn an_early_answer_arrives_with_its_reason_and_closes_the_connection() -> Result
     Ok(())
 }
 
+/// The client sends no body. A sidecar that began to read one would first answer with 100.
+#[test]
+fn a_length_beyond_the_limit_is_refused_before_the_body() -> Result<()> {
+    let target = Target::start(profile::primary())?;
+    let token = target.token()?;
+    let mut answers = Vec::new();
+    for (request, length) in [
+        ("POST /topics/a", (1_u64 << 20) + 1),
+        ("POST /topics/a", 1 << 40),
+        ("POST /messages", (1 << 20) + 1),
+        ("POST /values", (16 << 20) + 1),
+        ("PUT /values/a", 1 << 40),
+        ("PUT /objects", 1 << 40),
+    ] {
+        let mut stream = TcpStream::connect(target.sidecar.address)?;
+        stream.set_read_timeout(Some(wait::DEADLINE))?;
+        let headers = format!("host: a\r\nauthorization: {token}\r\nexpect: 100-continue\r\ncontent-length: {length}");
+        stream.write_all(format!("{request} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes())?;
+        let mut status = [0; "HTTP/1.1 413".len()];
+        stream.read_exact(&mut status)?;
+        answers.push((request, String::from_utf8(status.to_vec())?));
+    }
+    ensure!(answers.iter().all(|(_, status)| status == "HTTP/1.1 413"), "{answers:?}");
+    let largest = target.publish("a", &"x".repeat(1 << 20), &[])?;
+    ensure!(largest.status() == 200, "{largest:?}");
+    Ok(())
+}
+
 #[test]
 fn the_answer_to_a_local_token_names_the_option_that_works() -> Result<()> {
     let manifest = one_mesh("mesh", profile::primary(), r#"replicas: 1, sidecar: {publish: ["*"]}"#);

@@ -51,12 +51,15 @@ impl Values {
         mut source: impl AsyncRead + Unpin,
         options: &SetOptions,
     ) -> Result<Value, ValueError> {
-        // Reading one byte more than the limit of a small value shows whether this is a large one.
+        // A value that is announced as large may be refused before any of it is read. Of any other, one byte more than the
+        // limit of a small value shows whether it is a large one.
         let mut head = Vec::new();
-        let read = (&mut source).take(MAX_CONTENT_BYTES as u64 + 1).read_to_end(&mut head).await;
-        read.map_err(|error| ValueError::Invalid(format!("cannot read the content: {error}")))?;
-        if head.len() <= MAX_CONTENT_BYTES {
-            return self.write_one(Kind::Bytes, key, &head, options).await;
+        if options.size.is_none_or(|size| size <= MAX_CONTENT_BYTES as u64) {
+            let read = (&mut source).take(MAX_CONTENT_BYTES as u64 + 1).read_to_end(&mut head).await;
+            read.map_err(|error| ValueError::Invalid(format!("cannot read the content: {error}")))?;
+            if head.len() <= MAX_CONTENT_BYTES {
+                return self.write_one(Kind::Bytes, key, &head, options).await;
+            }
         }
         let object = self.upload(head.chain(source), options).await?;
         self.write_one(Kind::Object, key, &Entry::object_content(object.name, object.size), options).await

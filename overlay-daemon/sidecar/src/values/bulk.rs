@@ -59,10 +59,7 @@ struct Room<'a> {
 impl Body {
     /// Waits for room in the sidecar's memory. Hold that for as long as the values.
     async fn read(sidecar: &Sidecar, request: Request) -> Result<(Self, Room<'_>), Problem> {
-        let size = request.body().size_hint().upper().and_then(|size| usize::try_from(size).ok()).unwrap_or(MAX_BYTES);
-        if size > MAX_BYTES {
-            return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, TOO_LARGE));
-        }
+        let size = bodies::size_within(&request, MAX_BYTES, TOO_LARGE)?;
         // The values take at least about as much as their text.
         let announced = usize::try_from(request.body().size_hint().lower()).unwrap_or(MAX_BYTES);
         memory::check_capacity(&sidecar.budget, 2 * announced)?;

@@ -38,7 +38,7 @@ pub(crate) async fn set(
         }
         (Some(_), _) => return Err(Problem::bad_request("a request with object= has no body")),
         (None, Some(size)) if size <= MAX_CONTENT_BYTES as u64 => {
-            let _permit = sidecar.bodies.reserve(bodies::max_bytes(&request)).await?;
+            let _permit = sidecar.bodies.reserve(size as usize).await?;
             let content =
                 bodies::read(&sidecar.budget, digest::verified(request), "the body is longer than its Content-Length")
                     .await?;

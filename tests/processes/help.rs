@@ -25,6 +25,22 @@ fn every_help_text_suits_80_columns() -> Result<()> {
 }
 
 #[test]
+fn the_help_says_where_a_mesh_loses_its_data() -> Result<()> {
+    for (command, place) in [
+        ("trust rotate", "--leaked\n"),
+        ("trust drop-old", "--leaked\n"),
+        ("run", "--trust-domain <"),
+        ("local", "Ctrl-C"),
+    ] {
+        let text = help_texts("overlay-operator", &command.split(' ').collect::<Vec<_>>())?.concat();
+        let is_said =
+            text.split("\n\n").any(|paragraph| paragraph.contains(place) && paragraph.contains("loses its data"));
+        ensure!(is_said, "{text}");
+    }
+    Ok(())
+}
+
+#[test]
 fn a_command_without_its_parent_gets_the_whole_command_as_a_hint() -> Result<()> {
     for (program, typed, hint) in [
         ("overlay-daemon", "set", "'value set'"),

@@ -44,13 +44,14 @@ pub struct Args {
 
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
 enum Command {
-    /// Replace the keys, without losing a message
+    /// Replace the keys. Without --leaked, no message or value is lost
     ///
     /// All meshes first trust both the old and the new key. Some minutes later the new key begins to sign, and a day
     /// later the old key is dropped. Clients outside the cluster need a new copy of their Secret in both phases, so
     /// raise the chart's trustPropagation first.
     Rotate {
-        /// Drop the old keys at once. Meshes are interrupted until their pods have new credentials
+        /// Drop the old keys at once. Meshes are interrupted until their pods have new credentials. Daemons that have a
+        /// pod certificate of the old CA are replaced together, so their mesh loses its data: values, messages and objects
         #[arg(long)]
         leaked: bool,
     },
@@ -59,8 +60,8 @@ enum Command {
     /// Daemons that have a pod certificate of the old CA are first replaced, one at a time, so that nothing is lost.
     /// The rotation still waits for meshes that the operator can't read or write.
     DropOld {
-        /// Drop the old keys at once. Daemons that have a pod certificate of the old CA are then replaced together, and
-        /// lose their messages and objects
+        /// Drop the old keys at once. Daemons that have a pod certificate of the old CA are then replaced together, so
+        /// their mesh loses its data: values, messages and objects
         #[arg(long)]
         leaked: bool,
     },

@@ -39,7 +39,8 @@ pub struct Args {
     /// Name of the operator's pod, which identifies the leader in the Lease
     #[arg(long, env = "POD_NAME", default_value = labels::OPERATOR)]
     pub pod_name: String,
-    /// Trust domain of all identities; a change issues all certificates again
+    /// Trust domain of all identities. After a change, tokens are invalid, and all daemons of a mesh must be replaced
+    /// together, so that the mesh loses its data
     #[arg(long, env = "OVERLAY_TRUST_DOMAIN", default_value = names::DEFAULT_TRUST_DOMAIN, value_parser = names::trust_domain)]
     pub trust_domain: String,
     /// Image of the daemons, for OverlayNodes without spec.image

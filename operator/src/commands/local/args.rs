@@ -29,7 +29,8 @@ Examples:
 /// A daemon that exits is restarted after 1 s. The delay doubles with every further exit, up to 60 s, and
 /// is 1 s again once the daemon was ready for 60 s.
 ///
-/// Ctrl-C stops the daemons, which finish what they have accepted. A second Ctrl-C kills them.
+/// Ctrl-C stops the daemons, which finish what they have accepted. A second Ctrl-C kills them. Either way, the mesh
+/// loses its data.
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 #[command(group = clap::ArgGroup::new("waits").args(["exit_when_ready", "command"]), after_help = EXAMPLES)]
 pub struct Args {

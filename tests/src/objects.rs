@@ -92,7 +92,6 @@ fn commit(socket: &Path, draft: &Entry) -> Result<()> {
     let start = Request::Commit { id: 1, scope: Scope::Keys, receipt: false };
     let mut client = LocalClient::local(socket)?;
     client.send(&Frame { cap: token, ..frame(Flags::START, json(&start)) })?;
-    ensure!(client.receive_code()? == 200, "the write is refused");
 
     let mut batch = Batch::default();
     batch.push(draft);

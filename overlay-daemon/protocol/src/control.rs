@@ -248,6 +248,8 @@ pub enum LaterOperation {
     },
     /// Protocol 2: ask how large an object may be at this daemon now.
     Capacity {},
+    /// Protocol 2: ask how many bytes of further objects this daemon can hold now, in all.
+    Space {},
     /// Protocol 2: list this daemon's copies.
     List {},
     /// Protocol 4: show the whole mesh.

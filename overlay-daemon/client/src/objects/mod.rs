@@ -4,6 +4,7 @@ mod types;
 mod handle;
 mod request;
 mod lookup;
+mod room;
 mod reader;
 mod writer;
 

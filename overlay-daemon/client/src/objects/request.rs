@@ -13,7 +13,7 @@ use overlay_transport::backoff::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::handle::Objects;
-use super::types::ObjectError;
+use super::types::{ObjectError, Room};
 use crate::connection::session::{AnySession, StreamId};
 use crate::error::{Rejection, SessionError, check_status};
 use crate::retry::{Retryable, backoff, retry};
@@ -255,6 +255,21 @@ impl Objects {
         fastrand::shuffle(&mut answers);
         answers.sort_by_key(|(bytes, _)| *bytes);
         answers.into_iter().map(|(_, session)| session).collect()
+    }
+
+    /// Asks a daemon what it has room for, in a new session. The next one prefers another daemon.
+    pub(super) async fn ask_for_room(&self) -> Option<(Incarnation, Room)> {
+        let first = self.open_once(SessionChoice::New, json(&LaterOperation::Capacity {})).await;
+        let Ok((request, ObjectRecord::Capacity(largest))) = first else { return None };
+        let daemon = request.session.daemon()?;
+        self.avoid(&request);
+        let same_session = SessionChoice::Given(Box::new(request.session));
+        let total = match self.open_once(same_session, json(&LaterOperation::Space {})).await {
+            Ok((_, ObjectRecord::Capacity(total))) => total,
+            // A daemon of 0.12 does not say.
+            _ => u64::MAX,
+        };
+        Some((daemon, Room { largest, total }))
     }
 
     /// A stream has failed, so other daemons are tried first from now on.

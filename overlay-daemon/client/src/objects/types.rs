@@ -39,6 +39,15 @@ impl ObjectInfo {
     }
 }
 
+/// What a daemon has room for, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Room {
+    /// The size of one further object.
+    pub(super) largest: u64,
+    /// The size of all further objects together.
+    pub(super) total: u64,
+}
+
 /// What to say of an object when it is put.
 #[derive(Clone, Debug, Default)]
 pub struct PutOptions(pub(super) Put);

@@ -62,6 +62,13 @@ impl Values {
         Ok(self.objects().upload(source, put).await?)
     }
 
+    /// Whether the daemons say that contents of these sizes can't all be uploaded. This is for the command line, and any
+    /// version may change it.
+    #[doc(hidden)]
+    pub async fn lacks_room_for(&self, sizes: Vec<u64>) -> bool {
+        self.objects().lacks_room_for(sizes).await
+    }
+
     /// Keeps an object that a value is about to name, for 15 minutes. None if the mesh does not have it.
     ///
     /// # Errors

@@ -38,7 +38,16 @@ impl Values {
 
     /// Asks a daemon for the version of a later write of one key.
     pub(super) async fn request_key_version(&self, key: &Topic) -> Result<Version, ValueError> {
-        request::send(self, KeyVersionExchange { key }, Instant::now()).await
+        let mut set = ValueSet::default();
+        set.insert(key, "", &[])?;
+        let offer = self.request_offer(set.drafts()).await?;
+        let version = self.with_view(|view, time| values::handle_begun(&key.into(), &offer, view, time));
+        Ok(version.ok_or(MALFORMED)?)
+    }
+
+    /// Lets a daemon check drafts without storing them. Returns its offer of a clock.
+    pub(super) async fn request_offer(&self, drafts: &Drafts) -> Result<Bytes, ValueError> {
+        request::send(self, OfferExchange { drafts }, Instant::now()).await
     }
 
     /// Sends a write, and waits until two daemons have all of it. Returns its first entry as the mesh has stored it.
@@ -121,19 +130,17 @@ impl Exchange for VersionExchange<'_> {
     }
 }
 
-/// Begins a write of the key, takes the daemon's offer of a clock, and closes the stream. The daemon stores nothing.
-struct KeyVersionExchange<'a> {
-    key: &'a Topic,
+/// Begins a write, takes the daemon's offer of a clock, and closes the stream. The daemon stores nothing.
+struct OfferExchange<'a> {
+    drafts: &'a Drafts,
 }
 
-impl Exchange for KeyVersionExchange<'_> {
-    type Answer = Version;
+impl Exchange for OfferExchange<'_> {
+    type Answer = Bytes;
 
-    async fn run(&mut self, values: &Values, session: &mut RequestSession) -> Result<Version, ValueError> {
-        let mut set = ValueSet::default();
-        set.insert(self.key, "", &[])?;
+    async fn run(&mut self, values: &Values, session: &mut RequestSession) -> Result<Bytes, ValueError> {
         // The first commit of an idempotent write only asks for a clock.
-        let mut write = Write::new(WriteId::Idempotent(fastrand::u64(..)), Scope::Keys, set.drafts(), None);
+        let mut write = Write::new(WriteId::Idempotent(fastrand::u64(..)), Scope::Keys, self.drafts, None);
         let request = write.start();
         let mut stream = values.open_stream(session, &request).await?;
         let question = values.with_view(|view, time| write.commit(view, time));
@@ -142,9 +149,7 @@ impl Exchange for KeyVersionExchange<'_> {
         }
         let offer = stream.next_write_answer().await?;
         stream.close().await?;
-
-        let version = values.with_view(|view, time| values::handle_begun(&self.key.into(), &offer.payload, view, time));
-        Ok(version.ok_or(MALFORMED)?)
+        Ok(offer.payload)
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use overlay_protocol::control::MAX_TOPICS;
 use overlay_protocol::identity::{Topic, TopicFilter};
-use overlay_protocol::values::{Answer, Unknown};
+use overlay_protocol::values::{Answer, Entry, Mirror, Unknown};
 use tokio::time::{Instant, timeout};
 
 use super::cache::CopyRoom;
@@ -77,12 +77,26 @@ impl Values {
             None => {
                 self.copies.count_miss();
                 let watch = self.watch(keys).await?;
-                watch.into_list().await?
+                watch.into_list(Mirror::list).await?
             }
         };
         check_missing_keys_are_absent(&answer)?;
         let values = answer.values.into_iter().map(Value).collect();
         Ok((values, ValueState(answer.state)))
+    }
+
+    /// Like [`Self::list`], but single keys that are unknown don't fail it. It returns their tombstones beside the values.
+    /// This is for a backup, and any version may change it.
+    #[doc(hidden)]
+    pub async fn list_with_unknown(
+        &self,
+        prefix: &TopicFilter,
+    ) -> Result<(Vec<Value>, Vec<Entry>, ValueState), ValueError> {
+        let watch = self.watch(vec![prefix.clone()]).await?;
+        let (answer, unknown) = watch.into_list(Mirror::list_with_unknown).await?;
+        check_missing_keys_are_absent(&answer)?;
+        let values = answer.values.into_iter().map(Value).collect();
+        Ok((values, unknown, ValueState(answer.state)))
     }
 
     /// Watches from 1 to 64 keys, or prefixes such as `flags/*`. If no daemon answers in time, the watch begins anyway, and

@@ -1,6 +1,7 @@
 //! Collects many values for one request, already in the compact form in which they are sent.
 
 use overlay_protocol::identity::Topic;
+use overlay_protocol::object::ObjectName;
 use overlay_protocol::values::{Drafts, Entry, Kind, MAX_CONTENT_BYTES};
 
 use super::error::ValueError;
@@ -16,6 +17,10 @@ use crate::objects::ObjectInfo;
 pub struct ValueSet(Drafts);
 
 impl ValueSet {
+    /// A name that no object has. Any version may change this.
+    #[doc(hidden)]
+    pub const NO_OBJECT: ObjectName = ObjectName([0; 32]);
+
     /// An empty set with capacity for `bytes`. This is for the sidecar, and any version may change it.
     #[doc(hidden)]
     #[must_use]
@@ -52,6 +57,15 @@ impl ValueSet {
     /// [`Values::add`]: crate::Values::add
     pub fn insert_object(&mut self, key: &Topic, content_type: &str, object: &ObjectInfo) -> Result<(), ValueError> {
         self.push(Kind::Object, key, content_type, &Entry::object_content(object.name, object.size))
+    }
+
+    /// Adds a key that is to be unknown. Only daemons write such a tombstone, so this is a large value whose content no
+    /// daemon has. A read fails from the start, and the mesh soon finds the content lost. This is for a restore, and any
+    /// version may change it.
+    #[doc(hidden)]
+    pub fn insert_unknown(&mut self, key: &Topic) -> Result<(), ValueError> {
+        let smallest_size = MAX_CONTENT_BYTES as u64 + 1;
+        self.push(Kind::Object, key, "", &Entry::object_content(Self::NO_OBJECT, smallest_size))
     }
 
     /// Adds an entry of any kind, including a deletion.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use overlay_protocol::identity::TopicFilter;
 use overlay_protocol::time::Time;
-use overlay_protocol::values::{self, Answer, Kind, Mirror, ReadError, Reader};
+use overlay_protocol::values::{self, Kind, Mirror, ReadError, Reader};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
@@ -199,8 +199,12 @@ impl Watch {
         }
     }
 
-    /// Returns all values of the watched keys, once the daemon has sent them. Fails at once if no daemon is sending them.
-    pub(super) async fn into_list(mut self) -> Result<Answer, ValueError> {
+    /// Returns what `list` makes of the watched keys, once the daemon has sent them. Fails at once if no daemon is
+    /// sending them.
+    pub(super) async fn into_list<T>(
+        mut self,
+        list: impl Fn(&mut Mirror, &[TopicFilter], Time) -> Option<T>,
+    ) -> Result<T, ValueError> {
         let no_answer = || ValueError::Unavailable("no daemon has answered".to_owned());
         loop {
             match self.status() {
@@ -211,7 +215,7 @@ impl Watch {
             if !self.has_begun()? {
                 return Err(no_answer());
             }
-            let list = self.with_mirror(|mirror, reader, time| mirror.list(reader.keys(), time))?;
+            let list = self.with_mirror(|mirror, reader, time| list(mirror, reader.keys(), time))?;
             if let Some(list) = list {
                 return Ok(list);
             }

@@ -172,6 +172,15 @@ impl Values {
         Ok(())
     }
 
+    /// Lets a daemon check a set, and stores nothing. This is for the command line, and any version may change it.
+    ///
+    /// # Errors
+    /// The token doesn't allow writing a key, or the set alone exceeds the mesh's memory for values.
+    #[doc(hidden)]
+    pub async fn check_set(&self, set: &ValueSet) -> Result<(), ValueError> {
+        self.request_offer(set.drafts()).await.map(drop)
+    }
+
     /// Takes the version for [`Self::replace`]. Call it *before* you read your data, so that whatever others write while
     /// you read wins over your list.
     ///

@@ -69,6 +69,11 @@ impl Clients {
                 finish_with_capacity(state, id);
                 return Ok(());
             }
+            Purpose::Space => {
+                let free_bytes = state.copies.free_bytes(&state.cx);
+                finish(state, id, &ObjectRecord::Capacity(free_bytes));
+                return Ok(());
+            }
             // The engine handles peer streams itself.
             Purpose::PeerStream { .. } => return Ok(()),
         };

@@ -44,6 +44,8 @@ pub enum Purpose {
     Extend(ObjectName, u64),
     /// A client asks how large an object may be here now.
     Capacity,
+    /// A client asks how many bytes of further objects fit here now, in all.
+    Space,
     /// An administrator asks for a list of this daemon's copies.
     List,
 }

@@ -93,9 +93,12 @@ impl Node {
                 Err(_) if self.cx.values.shows_object(*name, grant, tenant) => Ok(()),
                 result => result,
             },
-            Purpose::Put(_) | Purpose::Upload(_) | Purpose::Extend(..) | Purpose::Claim(_) | Purpose::Capacity => {
-                permit(Action::WriteLarge).or_else(|_| permit(Action::Put))
-            }
+            Purpose::Put(_)
+            | Purpose::Upload(_)
+            | Purpose::Extend(..)
+            | Purpose::Claim(_)
+            | Purpose::Capacity
+            | Purpose::Space => permit(Action::WriteLarge).or_else(|_| permit(Action::Put)),
             // `WriteLarge` is not enough to remove an object.
             Purpose::Remove(_) => permit(Action::Put),
             // A list reveals names, and a name is all that it takes to read an object.

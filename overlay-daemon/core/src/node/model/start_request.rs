@@ -107,6 +107,7 @@ impl StartRequest {
             (AppProto::OBJECTS, LaterOperation::Upload(put)) => Self::Objects(Purpose::Upload(put)),
             (AppProto::OBJECTS, LaterOperation::Claim { name }) => Self::Objects(Purpose::Claim(name)),
             (AppProto::OBJECTS, LaterOperation::Capacity {}) => Self::Objects(Purpose::Capacity),
+            (AppProto::OBJECTS, LaterOperation::Space {}) => Self::Objects(Purpose::Space),
             (AppProto::OBJECTS, LaterOperation::List {}) => Self::Objects(Purpose::List),
             (AppProto::ADMIN, LaterOperation::Members {}) => Self::Members,
             _ => return None,
@@ -130,7 +131,9 @@ impl StartRequest {
 /// Classifies a request for objects. Extending and deleting store no data, so they have milder rules than a write.
 fn object_kind(purpose: &Purpose) -> RequestKind {
     match purpose {
-        Purpose::Get(_) | Purpose::Has(_) | Purpose::Capacity | Purpose::List => RequestKind::ObjectRead,
+        Purpose::Get(_) | Purpose::Has(_) | Purpose::Capacity | Purpose::Space | Purpose::List => {
+            RequestKind::ObjectRead
+        }
         Purpose::Put(_) | Purpose::Upload(_) => RequestKind::ObjectWrite,
         Purpose::Extend(..) | Purpose::Claim(_) => RequestKind::ObjectExtend,
         Purpose::Remove(_) => RequestKind::ObjectDelete,

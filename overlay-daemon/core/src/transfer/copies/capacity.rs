@@ -85,15 +85,23 @@ impl Copies {
 
     /// About the size of the largest object that fits now, if all that may be evicted is.
     pub(in crate::transfer) fn capacity(&self, cx: &Context) -> u64 {
+        let free = self.free_space(cx);
+        free.memory.max(free.disk).min(cx.limits.max_object_bytes)
+    }
+
+    /// The most bytes that further objects can have together, if all that may be evicted is.
+    pub(in crate::transfer) fn free_bytes(&self, cx: &Context) -> u64 {
+        let free = self.free_space(cx);
+        free.memory.saturating_add(free.disk)
+    }
+
+    fn free_space(&self, cx: &Context) -> Space {
         let mut staying = self.store.used();
         for (_, copy) in self.evictable(cx) {
             staying = staying.minus(copy.body.space());
         }
         let free = Space::limit(&cx.limits).minus(staying);
-        if free.objects == 0 {
-            return 0;
-        }
-        free.memory.max(free.disk).min(cx.limits.max_object_bytes)
+        if free.objects == 0 { Space::default() } else { free }
     }
 
     /// Whether [`Self::allocate`] would succeed, and evict nothing.

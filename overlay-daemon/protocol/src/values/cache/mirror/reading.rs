@@ -15,6 +15,7 @@ use crate::values::cache::interests::{Interest, LoadState, MAX_WATCHED_KEYS, Rea
 use crate::values::cache::state::{Answer, Change, State};
 use crate::values::model::cursor::StoreCursor;
 use crate::values::model::entry::{Entry, Kind};
+use crate::values::model::store::Store;
 use crate::values::records::standing::ClientVersion;
 
 /// A watch's place in a mirror. The mirror holds its keys until [`Mirror::close`].
@@ -156,6 +157,15 @@ impl Mirror {
             true
         });
         Some(answer)
+    }
+
+    /// Like [`Self::list`], with the tombstones of the single keys that are unknown. The answer's state leaves those out.
+    pub fn list_with_unknown(&mut self, keys: &[TopicFilter], time: Time) -> Option<(Answer, Vec<Entry>)> {
+        let answer = self.list(keys, time)?;
+        let standing = self.standing.as_ref()?.for_client(keys, &Store::default(), ClientVersion::Named);
+        let state = State { doubt: self.doubt(), ..State::from(&standing) };
+        let unknown = keys.iter().flat_map(|filter| self.entries.lost().matching(filter)).cloned().collect();
+        Some((Answer { state, ..answer }, unknown))
     }
 
     /// Why a reader can't go on, if so: its values don't fit, a new token forbids its keys, or the mirror has purged a

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use overlay_service::terminal::escape;
 
 use super::error::CliError;
-use super::output_file::OutputFile;
+use super::output_file::{OutputFile, Readers};
 use crate::stderr;
 
 /// An open destination. A file changes only in [`Self::finish`].
@@ -41,11 +41,16 @@ pub(super) fn output_path<'a>(output: Option<&'a Path>, for_folder: &str) -> Res
 impl Destination {
     /// Opens a file, or else standard output.
     pub(super) fn open(path: Option<&Path>) -> Result<Self, CliError> {
+        Self::open_for(path, Readers::Default)
+    }
+
+    /// Like [`Self::open`], and says who may read a new file.
+    pub(super) fn open_for(path: Option<&Path>, readers: Readers) -> Result<Self, CliError> {
         let sink = match path {
             // Not through `Stdout`, which writes line by line.
             None => io::stdout().as_fd().try_clone_to_owned().map(|stdout| Sink::of_stream(stdout.into())),
             Some(path) if is_special(path) => File::create(path).map(Sink::of_stream),
-            Some(path) => OutputFile::create(path).map(Sink::File),
+            Some(path) => OutputFile::create(path, readers).map(Sink::File),
         };
         Ok(Self { sink: sink.map_err(|error| cannot_write(path, error))?, path: path.map(Path::to_owned) })
     }

@@ -11,21 +11,38 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, OFlags, linkat};
 use tempfile::Builder;
 
-/// The permissions of a new file, before the umask.
-const NEW_MODE: u32 = 0o666;
 const PREFIX: &str = ".overlay-";
 /// As many symbolic links as Linux follows.
 const MAX_LINKS: usize = 40;
+
+/// Who may read a file that is new. One that exists keeps its permissions.
+#[derive(Clone, Copy)]
+pub(super) enum Readers {
+    /// Everybody whom the umask allows.
+    Default,
+    Owner,
+}
+
+impl Readers {
+    /// The permissions, before the umask.
+    fn mode(self) -> u32 {
+        match self {
+            Self::Default => 0o666,
+            Self::Owner => 0o600,
+        }
+    }
+}
 
 pub(super) struct OutputFile {
     /// Where symbolic links lead.
     path: PathBuf,
     existing: Option<Metadata>,
+    new_mode: u32,
     unnamed: File,
 }
 
 impl OutputFile {
-    pub(super) fn create(path: &Path) -> io::Result<Self> {
+    pub(super) fn create(path: &Path, readers: Readers) -> io::Result<Self> {
         let mut path = std::path::absolute(path)?;
         for _ in 0..MAX_LINKS {
             let Ok(target) = fs::read_link(&path) else { break };
@@ -35,12 +52,13 @@ impl OutputFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             file => Some(file?.metadata()?),
         };
+        let new_mode = readers.mode();
         let flags = OFlags::TMPFILE.bits().cast_signed();
-        let linkable = File::options().read(true).write(true).mode(NEW_MODE).custom_flags(flags).open(folder(&path));
+        let linkable = File::options().read(true).write(true).mode(new_mode).custom_flags(flags).open(folder(&path));
         // Not every file system has such files, and a file may be writable in a folder that is not.
         let unnamed = linkable.or_else(|_| tempfile::tempfile_in(folder(&path)));
         let unnamed = unnamed.or_else(|error| if existing.is_some() { tempfile::tempfile() } else { Err(error) })?;
-        Ok(Self { path, existing, unnamed })
+        Ok(Self { path, existing, new_mode, unnamed })
     }
 
     pub(super) fn file(&self) -> &File {
@@ -69,7 +87,7 @@ impl OutputFile {
         if let Ok(named) = builder.prefix(PREFIX).make_in(folder, link) {
             return Ok(named.into_temp_path().persist(&self.path)?);
         }
-        let named = builder.permissions(Permissions::from_mode(NEW_MODE)).tempfile_in(folder)?;
+        let named = builder.permissions(Permissions::from_mode(self.new_mode)).tempfile_in(folder)?;
         self.take_attributes(named.as_file())?;
         self.copy_to(named.as_file())?;
         Ok(named.into_temp_path().persist(&self.path)?)
@@ -113,13 +131,13 @@ mod tests {
         for (written, read) in [("shared", "shared"), ("linked", "other name"), ("dangling", "target"), ("new", "new")]
         {
             let before = count();
-            let output = OutputFile::create(&path(written)).unwrap();
+            let output = OutputFile::create(&path(written), Readers::Default).unwrap();
             output.file().write_all(b"new").unwrap();
             assert_eq!(count(), before, "a kill would leave something");
             output.finish().unwrap();
             assert_eq!(fs::read_to_string(path(read)).unwrap(), "new");
         }
         assert_eq!((fs::metadata(path("shared")).unwrap().mode() & 0o777, count()), (0o666, 6));
-        assert!(path("dangling").is_symlink() && OutputFile::create(&path("no/folder")).is_err());
+        assert!(path("dangling").is_symlink() && OutputFile::create(&path("no/folder"), Readers::Default).is_err());
     }
 }

@@ -25,6 +25,8 @@ const FOLDER: &str = "it is a folder. Pass an archive of it on standard input: t
 pub(super) struct StableFile {
     reader: FileReader,
     opened: Metadata,
+    /// Where the reading of a regular file has begun.
+    start: u64,
     /// The hash of the first reading, and that of the second so far.
     hashes: Option<(blake3::Hash, blake3::Hasher)>,
 }
@@ -56,20 +58,29 @@ impl StableFile {
     fn at(mut file: File, unix_seconds: u64) -> io::Result<Self> {
         let opened = file.metadata()?;
         let is_unsettled = unix_seconds.abs_diff(opened.ctime().unsigned_abs()) < UNSETTLED_SECONDS;
+        let start = if opened.is_file() { file.stream_position()? } else { 0 };
         let mut hashes = None;
         // Files of /proc and /sys have no blocks, and may differ at each reading.
         if is_unsettled && opened.is_file() && opened.blocks() > 0 {
-            let start = file.stream_position()?;
             let first = blake3::Hasher::new().update_reader((&file).take(opened.len()))?.finalize();
             file.seek(SeekFrom::Start(start))?;
             hashes = Some((first, blake3::Hasher::new()));
         }
-        Ok(Self { reader: FileReader::new(file), opened, hashes })
+        Ok(Self { reader: FileReader::new(file), opened, start, hashes })
     }
 
     /// As it was when the file was opened.
     pub(super) fn metadata(&self) -> &Metadata {
         &self.opened
+    }
+
+    /// Begins again with a regular file that was read to its end. The further reading must be of the same version.
+    pub(super) fn rewind(&mut self) -> io::Result<()> {
+        self.reader.file().seek(SeekFrom::Start(self.start))?;
+        if let Some((_, second)) = &mut self.hashes {
+            second.reset();
+        }
+        Ok(())
     }
 
     /// Takes the bytes that were just read, which are none at the end.

@@ -20,6 +20,8 @@ use super::applications::Publisher;
 use super::mesh::service;
 use super::world::World;
 
+mod backups;
+
 const TOPIC: &str = "news";
 /// The key that all followers follow.
 const FOLLOWED_KEY: &str = "followed";

@@ -90,18 +90,26 @@ Examples:
 Exit code: 0 the prefix is replaced; 1 it is not, or may not be; 2 wrong usage.";
 
 const BACKUP_HELP: &str = "\
-Writes a tar archive with each value's content, its type, and the end that its writer has chosen. The file of --output \
-changes only once the backup is whole, and not if the prefix has no values.
+Writes a tar archive with each value's content, its type, and the end that its writer has chosen. If single keys are \
+unknown, it names them, and saves the rest.
+
+The file of --output changes only once the backup is whole. It stays as it is if the prefix has no values, or if the \
+mesh has lost values that the file has. A redirection of the shell has no such protection. Only its owner can read a \
+new file.
 
 Examples:
   overlay-daemon value backup 'flags/*' -o flags.tar
-  overlay-daemon value backup '*' | gzip > values.tar.gz
+  overlay-daemon value backup '*' -o values.tar && gzip -kf values.tar
 
-Exit code: 0 all values are saved; 1 they are not, or there are none; 2 wrong usage.";
+Exit code: 0 all values are saved; 1 some or all are not, or there are none; 2 wrong usage.";
 
 const RESTORE_HELP: &str = "\
 Afterwards the prefix has exactly the keys of the backup, and a source within it is complete. A value that was set with \
-a lifetime keeps its end, and is left out if that has passed. The others get a new lifetime.
+a lifetime keeps its end, and is left out if that has passed. The others get a new lifetime. A key that was unknown is \
+unknown again.
+
+No key changes if the backup is damaged, was made of another prefix, or doesn't fit. To restore a backup that you have \
+edited, pack it again without its file checksums.b3.
 
 Examples:
   overlay-daemon value restore 'flags/*' flags.tar

@@ -7,6 +7,8 @@ use overlay_protocol::config::Profile;
 
 use super::*;
 
+mod safety;
+
 const PRETTY: &str = "{\r\n  \"id\": 12345678901234567890\r\n}\n";
 
 impl Application {
@@ -89,7 +91,7 @@ fn a_backup_restores_every_value_after_a_data_loss() -> Result<()> {
     let before = app.list("revoked/*")?;
     let backup = fs::read(path("saved.tar"))?;
     let files = overlay_tests::objects::output(programs::command("tar").arg("-tf").arg(path("saved.tar")))?;
-    ensure!(files.lines().count() == 2 && files.ends_with("values.v1.ndjson\n"), "{files}");
+    ensure!(files.lines().count() == 4 && files.ends_with("values.v1.ndjson\nbackup.json\nchecksums.b3\n"), "{files}");
     app.lose_everything()?;
 
     // Neither an unknown prefix nor an empty one replaces the backup.
@@ -98,20 +100,17 @@ fn a_backup_restores_every_value_after_a_data_loss() -> Result<()> {
         ensure!(code == Some(1) && fs::read(path("saved.tar"))? == backup, "{text}");
     }
     let index_at = backup.windows(9).position(|name| name == b"values.v1").context("no index")?;
-    let mut later_format = backup.clone();
-    later_format[index_at + 8] = b'2';
     for (input, cause) in [
         (&b""[..], "incomplete"),
         (&backup[..100_000], "incomplete"),
         (&backup[..index_at + 600], "incomplete"),
-        (&later_format, "later version"),
         (br#"{"key": "revoked/a", "data": 1}"#, "value replace"),
     ] {
         let (code, text) = app.pipe("value restore revoked/* -", input)?;
         ensure!(code == Some(1) && text.contains(cause), "{cause}: {text}");
     }
     app.expect("GET", "/values/revoked/default", "", (503, "source"))?;
-    ensure!(app.pipe("value restore flags/* saved.tar", b"")?.1.contains("is not within flags/*"));
+    ensure!(app.pipe("value restore flags/* saved.tar", b"")?.1.contains("restore it as 'revoked/*'"));
 
     let (code, text) = app.pipe("value restore revoked/* saved.tar", b"")?;
     ensure!(code == Some(0) && text.contains(r#""revoked/brief": left out"#), "{text}");

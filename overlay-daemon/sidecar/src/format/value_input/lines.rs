@@ -6,7 +6,7 @@ use std::fmt;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use encoding_rs::UTF_8;
-use overlay_client::Version;
+use overlay_client::{ValueSet, Version};
 use overlay_protocol::config;
 use overlay_service::excerpt::excerpt;
 use serde::de::{Error, IgnoredAny, MapAccess, Visitor};
@@ -152,7 +152,11 @@ impl<'a> Line<'a> {
         let content = match (self.object, self.data_base64, self.data) {
             (Some(Name(name)), None, None) => {
                 let name = name.parse().map_err(|error| wrong(&format!("has an object whose name {error}")))?;
-                if self.size.is_some() { Content::ListedObject(name) } else { Content::Object(name) }
+                match self.size {
+                    Some(_) if name == ValueSet::NO_OBJECT => Content::Unknown,
+                    Some(_) => Content::ListedObject(name),
+                    None => Content::Object(name),
+                }
             }
             (None, Some(base64), _) => {
                 let bytes = STANDARD.decode(base64).map_err(|_| wrong("has data_base64 that is not base64"))?;

@@ -16,7 +16,8 @@ use overlay_transport::clock::Clock;
 use overlay_transport::text;
 use tokio::task::yield_now;
 
-use member::{Content, JSON, Member};
+use member::JSON;
+pub use member::{Content, Member};
 use remarks::Remarks;
 
 /// After so many members, other tasks get their turn.
@@ -119,6 +120,20 @@ impl Input {
         }
     }
 
+    /// The members that a replace of `prefix` would set now. It fails as [`Self::load`] does, but needs no mesh.
+    pub fn preview(&self, prefix: &TopicFilter) -> impl Iterator<Item = Result<Member<'_>, ValueError>> {
+        let checked = self.members().map(move |member| {
+            let member = member.map_err(ValueError::Invalid)?;
+            check_within(&member.key, Some(prefix))?;
+            Ok(member)
+        });
+        let is_left_out = move |member: &Member<'_>| {
+            let has_expired = member.expires_ms.is_some_and(|expires_ms| expires_ms <= self.now_ms);
+            has_expired || (is_target(member.key.as_str()) && self.skips_targets(Some(prefix)))
+        };
+        checked.filter(move |member| !member.as_ref().is_ok_and(is_left_out))
+    }
+
     /// Reads all values, and uploads those that are large. No key changes yet.
     ///
     /// # Errors
@@ -174,6 +189,11 @@ impl Input {
                         remarks.add(&key, warning);
                     }
                     values.add(&mut set, &key, &content_type, &bytes).await?;
+                }
+                Content::Unknown if self.is_backup => set.insert_unknown(&key)?,
+                Content::Unknown => {
+                    handle_lost(key.as_str())?;
+                    continue;
                 }
                 Content::ListedObject(name) if values.lease(name).await?.is_none() => {
                     handle_lost(key.as_str())?;

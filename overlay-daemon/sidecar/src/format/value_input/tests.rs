@@ -12,6 +12,7 @@ fn read(bytes: &[u8], layout: Layout) -> Result<Vec<(String, String, Vec<u8>)>, 
         let content = match content {
             Content::Bytes(bytes) => bytes.into_owned(),
             Content::Object(name) | Content::ListedObject(name) => name.to_string().into_bytes(),
+            Content::Unknown => b"unknown".to_vec(),
         };
         members.push((key.to_string(), content_type.into_owned(), content));
     }

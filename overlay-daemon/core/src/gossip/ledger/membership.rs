@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use overlay_protocol::identity::Incarnation;
 use overlay_protocol::record::{Name, Row, Stage};
 
-use super::reachability::{Reachability, Rows, distances, live_contacts};
+use super::reachability::Reachability;
+use super::rows::{Rows, distances, live_contacts};
 use super::zones;
 
 /// The bytes that all rows may take. A peer's row that does not fit is ignored.

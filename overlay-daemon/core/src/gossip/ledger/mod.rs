@@ -5,7 +5,7 @@
 //! | Module | Question |
 //! | --- | --- |
 //! | `sequence`, `sequences` | Which numbers of each origin does this daemon have? |
-//! | `reachability`, `zones`, `membership` | Which origins are within reach, and can a message be hidden with the others? |
+//! | `rows`, `reachability`, `zones`, `membership` | Which origins are within reach, and can a message be hidden with the others? |
 //! | `retirements` | Which origins have ended, so that positions need not list them? |
 //! | `changes`, `origin_table` | What do peers tell each other about all that? |
 //! | `peer_snapshot`, `newcomers` | What does this daemon's own row say about its peers? |
@@ -15,6 +15,7 @@
 
 mod sequence;
 mod sequences;
+mod rows;
 mod reachability;
 mod zones;
 mod membership;
@@ -48,7 +49,7 @@ use overlay_protocol::record::{Count, Item, Name, Retirement, Row, Series, Stage
 use overlay_protocol::time::Millis;
 pub(super) use peer_snapshot::PeerSnapshot;
 use position::Positions;
-pub(crate) use reachability::{REMOVED, UNMET};
+pub(crate) use rows::{REMOVED, UNMET};
 pub(super) use sequence::{SLOT_FOOTPRINT, Sequence, Slot, Stored};
 pub use sequences::Loss;
 pub(crate) use sequences::MAX_ORIGINS;

@@ -17,7 +17,7 @@ use overlay_protocol::time::Millis;
 
 use super::membership::Membership;
 use super::peer_snapshot::PeerSnapshot;
-use super::reachability::UNMET;
+use super::rows::UNMET;
 
 /// How long a newcomer must be within reach before a row names it. Its first sessions often end at once, because both
 /// sides have dialed, and a named daemon that is out of reach would cause doubt.

@@ -11,7 +11,8 @@ use std::borrow::Cow;
 use overlay_protocol::identity::Incarnation;
 use overlay_protocol::record::{Row, Stage};
 
-use super::reachability::{Reachability, Rows};
+use super::reachability::Reachability;
+use super::rows::Rows;
 
 /// Whether a daemon may be running that relies on the rule.
 pub(super) fn is_relied_on(rows: &Rows) -> bool {

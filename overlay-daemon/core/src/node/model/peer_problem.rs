@@ -105,6 +105,11 @@ impl PeerProblem {
         }
     }
 
+    /// Whether this problem has kept a session from beginning.
+    pub(in crate::node) fn is_failed_attempt(&self) -> bool {
+        matches!(self, Self::Unreachable(_) | Self::CertificateRefused(_) | Self::SessionRejected(_) | Self::TooOld)
+    }
+
     /// The problem of a connection that failed before the answer to HELLO. Its text begins with `context`.
     pub(in crate::node) fn before_session(context: &str, problem: &ConnectionProblem) -> Self {
         let text = format!("{context}{problem}");

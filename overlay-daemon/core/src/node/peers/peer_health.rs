@@ -117,11 +117,20 @@ impl PeerHealthTable {
             return; // it was removed meanwhile
         }
         let is_ready = cx.is_peer_ready(peer);
+        // A dial can fail long after the peer has connected instead, and a stopping process can reject a stream after its
+        // successor is ready. Nothing would end such a problem.
+        let has_other_session = problem.is_failed_attempt() && cx.is_peer_connected(peer);
+        if problem.is_routine() && (is_ready || has_other_session) {
+            return;
+        }
         let health = self.peers.entry(peer).or_default();
         // Gossip may still flow despite this problem, for example on another session. The flag then stays set, so that
         // the peer is not reported as ready a second time.
         health.is_ready &= is_ready;
-        health.problem = Some(problem.clone());
+        // A refused certificate, for example, is still worth a warning, since the next attempt may be needed.
+        if !has_other_session {
+            health.problem = Some(problem.clone());
+        }
         let is_new = health.reported.len() < MAX_REPORTED && !health.reported.contains(&problem);
         if is_new && !cx.is_draining {
             health.reported.push(problem.clone());

@@ -105,6 +105,14 @@ fn a_daemon_says_that_it_is_not_current() {
 }
 
 #[test]
+fn a_link_that_is_up_shows_no_error_of_a_late_dial() {
+    let mut sim = ring(|_| {});
+    sim.nodes[0].handle_dial_failed(PeerIndex(0), &"cannot connect: timed out".into());
+    let own: Vec<_> = view(&mut sim, 0).links.into_iter().map(|link| (link.state, link.error)).collect();
+    assert_eq!(own, [(LinkState::Up, None), (LinkState::Up, None)]);
+}
+
+#[test]
 fn a_peer_that_has_never_run_is_named_everywhere() {
     let mut sim = ring(|sim| start(sim, 2, "node-2", &[1, 3, 9]));
     assert_eq!(links(&mut sim, LinkState::Down, &[]), ["2>9"]);

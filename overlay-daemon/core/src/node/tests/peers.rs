@@ -277,6 +277,38 @@ fn an_outage_is_reported_once() {
 }
 
 #[test]
+fn a_dial_that_fails_after_the_peer_has_connected_is_no_problem() {
+    let timeout = ConnectionProblem::from("cannot connect: timed out");
+    let certificate = ConnectionProblem::Certificate("it has another identity".into());
+    for (failure, expected_log) in [(timeout, &[][..]), (certificate, &["node-1: it has another identity"])] {
+        let mut sim = Sim::new(2);
+        sim.dial(1, 0);
+        sim.run(1_000);
+        assert_eq!(sim.take_log(0), ["node-1 is ready"]);
+        sim.nodes[0].handle_dial_failed(PeerIndex(0), &failure);
+        sim.run(1_000);
+        let peer = &report(&sim, 0)["peers"][0];
+        assert!(peer["ready"] == true && peer["problem"].is_null(), "{peer}");
+        assert_eq!(sim.take_log(0), expected_log);
+
+        sim.cut(0, 1);
+        sim.nodes[0].handle_dial_failed(PeerIndex(0), &failure);
+        assert_eq!(report(&sim, 0)["peers"][0]["problem"], failure.to_string());
+    }
+}
+
+#[test]
+fn a_late_dial_does_not_hide_why_a_connected_peer_is_unready() {
+    let mut sim = Sim::new(2);
+    sim.reject_starts = true;
+    sim.dial(1, 0);
+    sim.run(100);
+    sim.nodes[0].handle_dial_failed(PeerIndex(0), &"cannot connect: timed out".into());
+    let peer = &report(&sim, 0)["peers"][0];
+    assert!(peer["problem"].as_str().unwrap().contains("the token's key is not known"), "{peer}");
+}
+
+#[test]
 fn a_refusal_names_the_node_if_only_peers_on_it_are_connected() {
     let mut sim = Sim::new(4);
     for node in &mut sim.nodes {

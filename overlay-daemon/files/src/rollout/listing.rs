@@ -66,7 +66,7 @@ pub(super) fn update(state: &mut State, facts: &Facts<'_>) {
     }
 
     let templates = Templates::of(pods);
-    let listed = state.listed.get_or_insert_default();
+    let listed = state.listed.get_or_insert_with(|| first_list(pods, &templates));
     listed.retain(|template| !templates.is_replaced(*template));
     for pod in pods.iter().filter(|pod| pod.is_ready()) {
         let has_stable = pod.applied == Some(state.stable) && pod.pinned.is_none();
@@ -81,6 +81,28 @@ pub(super) fn update(state: &mut State, facts: &Facts<'_>) {
         let starting = behind.filter(|pod| follows_latest(pod, listed, trial));
         trial.starting = starting.map(|pod| pod.follower).take(MAX_STARTING).collect();
     }
+}
+
+/// The list for a state that has none, because it is new or was lost.
+///
+/// A template may have been listed although none of its pods is ready with the stable version now: its only pod may be a
+/// canary, or be starting. So each template is listed unless it belongs to a release.
+fn first_list(pods: &[Pod], templates: &Templates) -> BTreeSet<Template> {
+    let pinned: BTreeSet<_> = pods.iter().filter(|pod| pod.pinned.is_some()).map(|pod| pod.template).collect();
+    let being_replaced = pods.iter().filter(|pod| pod.is_being_replaced);
+    let updated_workloads: BTreeSet<_> = being_replaced.map(|pod| pod.template.workload()).collect();
+
+    let mut listed = BTreeSet::new();
+    for pod in pods {
+        // The pods of a release may not have reported their pin yet.
+        let replaces_others = !pod.is_being_replaced && updated_workloads.contains(&pod.template.workload());
+        // A pod from before `Latest` can't be pinned. If it has never been ready, it may need the latest version.
+        let awaits_latest = !pod.mounts_latest && !pod.was_ready;
+        if !pinned.contains(&pod.template) && !replaces_others && !awaits_latest {
+            templates.add_to(&mut listed, pod.template);
+        }
+    }
+    listed
 }
 
 /// Whether a pod gets each change at once, as it would with a plain volume, since it has yet to start successfully.

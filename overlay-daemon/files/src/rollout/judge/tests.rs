@@ -244,6 +244,36 @@ fn a_failure_is_not_the_last_word_while_its_template_is_being_replaced() {
 }
 
 #[test]
+fn a_state_without_a_list_lists_every_template_but_those_of_releases() {
+    let old = pod("web", 0);
+    let starting =
+        Pod { ready_since: None, was_ready: false, applied: None, report: PodReport::Missing, ..old.clone() };
+    let released = released_pod(1).template;
+    let cases = [
+        ("a canary", vec![Pod { applied: Some(NEW), ..old.clone() }], true),
+        ("a harmed pod from before Latest", vec![Pod { ready_since: None, mounts_latest: false, ..old.clone() }], true),
+        ("the successor of an evicted pod", vec![starting.clone()], true),
+        ("a pod from before Latest that can't start", vec![Pod { mounts_latest: false, ..starting.clone() }], false),
+        ("a release with a pinned pod", vec![Pod { template: released, ..starting.clone() }, released_pod(1)], false),
+        (
+            "a release without a report",
+            vec![Pod { template: released, ..starting }, Pod { is_being_replaced: true, ..pod("web", 1) }],
+            false,
+        ),
+    ];
+    for (case, pods, is_listed) in cases {
+        for content in [OLD, NEW] {
+            let mut scene = Scene::new(0);
+            scene.policy.starts_with_latest = true;
+            scene.request.content = content;
+            scene.pods.clone_from(&pods);
+            scene.tick();
+            assert_eq!(scene.state.listed.unwrap().contains(&pods[0].template), is_listed, "{case}");
+        }
+    }
+}
+
+#[test]
 fn with_stable_a_release_gets_a_status_that_names_the_field() {
     let mut scene = Scene::new(1);
     scene.tick();

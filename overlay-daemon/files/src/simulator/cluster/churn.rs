@@ -210,3 +210,28 @@ impl Churn {
         false
     }
 }
+
+#[test]
+fn a_pod_starts_with_the_stable_version_although_the_state_was_lost_while_the_only_other_was_a_canary() {
+    for harm in [Harm::Unready, Harm::Crash] {
+        let mut churn = Churn::new(0, Mode::Latest);
+        let run = |churn: &mut Churn, seconds| {
+            for _ in 0..seconds {
+                churn.tick();
+            }
+        };
+        churn.create_pod(None, Kind::OwnVolume, 0);
+        run(&mut churn, 30);
+        let harmful = Content { number: 1, harm: Some(harm), ..Content::default() };
+        churn.edit(harmful);
+        run(&mut churn, 8);
+        assert_eq!(churn.world.pods[0].program.loaded, [harmful]);
+
+        churn.restore_lost_copy();
+        run(&mut churn, 6);
+        churn.create_pod(None, Kind::OwnVolume, 0);
+        run(&mut churn, 20);
+        assert_eq!(churn.world.cx.checker.violation, None);
+        assert_eq!(churn.world.pods[1].program.loaded, [Content::default()]);
+    }
+}

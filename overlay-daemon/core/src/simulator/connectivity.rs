@@ -102,9 +102,14 @@ impl MeshView<'_> {
         (0..self.plan.len()).any(|origin| origin != host && has_confirmer(origin))
     }
 
+    /// The members that don't run.
+    fn down(&self) -> BTreeSet<Host> {
+        (0..self.plan.len()).filter(|host| !self.daemons.contains_key(host)).collect()
+    }
+
     /// Whether at least two members don't run, and not all of those are newcomers.
     fn has_two_down(&self) -> bool {
-        let down: BTreeSet<Host> = (0..self.plan.len()).filter(|host| !self.daemons.contains_key(host)).collect();
+        let down = self.down();
         down.len() >= 2 && !down.is_subset(self.newcomers)
     }
 
@@ -147,6 +152,10 @@ pub(super) struct Connectivity {
     /// The blind spots of each daemon, and since when it has had each.
     blind_spots: Vec<BTreeMap<BlindSpot, u64>>,
     unreachable: Vec<Unreachable>,
+    /// Whether the first start of the mesh is over.
+    was_whole: bool,
+    /// The members that don't run, after that start.
+    down: BTreeSet<Host>,
 }
 
 impl Connectivity {
@@ -174,6 +183,10 @@ impl Connectivity {
             for from in unheard {
                 self.unreachable.push(Unreachable { from, to: host });
             }
+        }
+        self.was_whole |= mesh.is_whole();
+        if self.was_whole {
+            self.down = mesh.down();
         }
         self.record_unreachable(now, truth);
         if mesh.has_faults || !self.unreachable.is_empty() {
@@ -224,6 +237,9 @@ impl Connectivity {
     fn record_unreachable(&self, now: u64, truth: &mut GroundTruth) {
         for pair in &self.unreachable {
             truth.last_unreachable_at.insert((pair.from, pair.to), now);
+        }
+        for host in &self.down {
+            truth.down_at.insert(*host, now);
         }
     }
 

@@ -49,11 +49,9 @@ impl Separation {
 pub(super) enum Exemption {
     /// Both holders have ended, and nobody has heard of either.
     BothUnheard,
-    /// Both holders have ended, and nobody has heard of one whose predecessor drained. To the survivors, that looks
-    /// like a restart and a single crash.
-    UnheardSuccessor,
-    /// The same for the first process of a newcomer. To the survivors, it seems never to have started.
-    UnheardNewcomer,
+    /// Both holders have ended, and nobody has heard of one that has been replaced too. It was the first process of a
+    /// newcomer, or its predecessor had drained. To the survivors, that looks like a late start and a single crash.
+    ReplacedUnheard,
 }
 
 impl GroundTruth {
@@ -132,14 +130,13 @@ impl GroundTruth {
         has_successor && (self.has_moved_since(publisher, sent_at) || may_be_forgotten)
     }
 
-    /// Whether a message is only with the first process of a newcomer, and that is not among those `heard` of. Its other
-    /// holder has been replaced, so a single daemon is missing, and the mesh assumes that it accepts nothing. The message is
-    /// owed once the newcomer has been heard of.
-    pub(super) fn is_with_unheard_newcomer(&self, index: MessageIndex, heard: ProcessSet) -> bool {
+    /// Whether neither holder of a message is among those `heard` of, one has been replaced, and the other is a newcomer
+    /// that still runs. To the others, that looks like a restart while a pod is pending. The message is owed once either
+    /// has been heard of.
+    pub(super) fn is_with_unheard_pair(&self, index: MessageIndex, heard: ProcessSet) -> bool {
         let holders = self.messages[index].holders;
-        let survivor = holders.intersection(self.living);
-        let is_unheard_newcomer = survivor.overlaps(self.added) && !survivor.overlaps(heard);
-        self.gaps == Gaps::Allowed && holders.overlaps(self.replaced) && is_unheard_newcomer
+        let has_living_newcomer = holders.intersection(self.living).overlaps(self.added);
+        self.gaps == Gaps::Allowed && !holders.overlaps(heard) && holders.overlaps(self.replaced) && has_living_newcomer
     }
 
     /// Why an application may lack a message without a gap.
@@ -153,9 +150,8 @@ impl GroundTruth {
         if are_all_unheard {
             return Some(Exemption::BothUnheard);
         }
-        if unheard.overlaps(self.added) {
-            return Some(Exemption::UnheardNewcomer);
-        }
-        unheard.overlaps(self.started_after_drain).then_some(Exemption::UnheardSuccessor)
+        let replaced = unheard.intersection(self.replaced);
+        let looks_like_late_start = replaced.overlaps(self.added) || replaced.overlaps(self.started_after_drain);
+        looks_like_late_start.then_some(Exemption::ReplacedUnheard)
     }
 }

@@ -39,7 +39,7 @@ pub(super) enum GapCause {
     Repeated,
     /// Its position did not cover a message that it has had. That may come again after later ones, or be evicted.
     Overtaker,
-    /// A daemon has ended while another was missing, so nobody can tell what the two have accepted.
+    /// A daemon has ended while another was missing or pending, so nobody can tell what the two have accepted.
     UnheardEnd,
     /// Its position has lost such daemons with a gap. If a survivor returns, it may report what it has evicted of them.
     Survivor,
@@ -55,7 +55,9 @@ impl GroundTruth {
         let crashes = self.crashes.iter().filter(|at| **at >= gap.since).count();
         let has_ended = self.ended_at.is_some_and(|at| at >= gap.since);
         let was_troubled = self.troubled_at.is_some_and(|at| at >= gap.since);
-        let has_unheard_end = crashes >= 2 || (has_ended && was_troubled);
+        let members_down = self.down_at.values().filter(|at| **at >= gap.since).count();
+        let has_crashed_beside_absence = crashes >= 1 && members_down >= 2;
+        let has_unheard_end = crashes >= 2 || has_crashed_beside_absence || (has_ended && was_troubled);
         let causes = [
             (gap.lacks_lost_message, GapCause::Lost),
             (has_given_up, GapCause::GivenUp),

@@ -154,7 +154,7 @@ impl Membership {
     pub(super) fn update_reachability(&mut self, has_retirement: impl Fn(Incarnation) -> bool) {
         if self.is_reachability_stale {
             let rows = zones::reliable_rows(&self.rows, self.own);
-            self.reachability = Reachability::new(&rows, self.own, has_retirement);
+            self.reachability = Reachability::new(&rows, self.own, has_retirement, &self.reachability);
             self.reachability.rank = zones::rank(&self.rows, &self.reachability, self.own);
             self.is_reachability_stale = false;
         }

@@ -10,6 +10,7 @@
 //!
 //! If a new process of D comes within reach, the old one has ended, and the pair can accept nothing more. What it has
 //! accepted is at best with C, which may never return. So a gap is due, and the mesh is no longer split.
+//! That also holds if nobody has heard of C's process, since C may have started behind the cut.
 //!
 //! Two peers that share a node, and say that they don't confirm each other's messages, do not count as such a pair.
 
@@ -54,6 +55,8 @@ pub(super) struct Reachability {
     pub(super) gap_due: BTreeSet<Incarnation>,
     /// Those of them that are only named in the row of a missing origin. They may have no count yet.
     pub(super) only_named: BTreeSet<Incarnation>,
+    /// The ended origins that can't have met an unheard process. Daemons that go missing or are added later don't change that.
+    accounted_for: BTreeSet<Incarnation>,
     /// This daemon's turn to retire an origin. `Membership` sets it, from the rows with their zones.
     pub(super) rank: u64,
     /// Whether this daemon is stopping, but must stay to forward the last row of a peer that is stopping too.
@@ -65,7 +68,13 @@ pub(super) struct Reachability {
 }
 
 impl Reachability {
-    pub(super) fn new(rows: &Rows, own: Incarnation, is_retired: impl Fn(Incarnation) -> bool) -> Self {
+    /// `previous` is what followed from the rows before they changed.
+    pub(super) fn new(
+        rows: &Rows,
+        own: Incarnation,
+        is_retired: impl Fn(Incarnation) -> bool,
+        previous: &Self,
+    ) -> Self {
         let reachable: BTreeSet<Incarnation> = distances(rows, &[own]).into_keys().collect();
         let (reachable_rows, unreachable_rows): (Vec<&Row>, Vec<&Row>) =
             rows.values().partition(|row| reachable.contains(&row.origin));
@@ -109,6 +118,7 @@ impl Reachability {
         let is_unknown = |origin| !rows.contains_key(&origin) && !is_retired(origin);
         for row in &unreachable_rows {
             result.judge_unknown_peers(row, &present, &absent.names, is_unknown);
+            result.judge_unheard_peers(row, &absent.names, &unreachable, previous);
         }
         result
     }
@@ -204,6 +214,41 @@ impl Reachability {
             } else {
                 self.only_named.insert(peer);
             }
+        }
+    }
+
+    /// Judges an origin that has ended without a drain. After its last known row, it may have met a process of which
+    /// nothing has been heard, such as a newcomer that started behind a cut. A gap is due unless that is ruled out.
+    fn judge_unheard_peers(
+        &mut self,
+        row: &Row,
+        absent: &BTreeSet<Name>,
+        unreachable: &RowsByName<'_>,
+        previous: &Self,
+    ) {
+        if !self.ended.contains(&row.origin) || row.stage == Stage::Done {
+            return;
+        }
+        // An unmet newcomer seems to be nobody's peer. It is not introduced, unless by a daemon that is missing now.
+        if absent.contains(&UNMET) && !self.replaced.contains(&row.origin) {
+            if !self.is_split {
+                self.accounted_for.insert(row.origin);
+            }
+            return;
+        }
+        let may_be_unheard = |&(name, contact): &(Name, Contact)| {
+            if name == UNMET {
+                // The row does not say which newcomer it means, so the name of none can rule this out.
+                return contact == Contact::None;
+            }
+            absent.contains(&name) && may_confirm_each_other(row, name, unreachable)
+        };
+        // The row may be from before the mesh grew, and so lack the name of the unknown daemon.
+        let may_have_met = self.has_unknown_daemon || row.peers.iter().any(may_be_unheard);
+        if may_have_met && !previous.accounted_for.contains(&row.origin) {
+            self.gap_due.insert(row.origin);
+        } else {
+            self.accounted_for.insert(row.origin);
         }
     }
 

@@ -50,7 +50,7 @@ pub(super) struct Checker {
     reported: BTreeSet<MessageIndex>,
     /// How many of [`GroundTruth::accepted`] have been checked.
     checked: usize,
-    /// Those of them that are checked again, because they [may be with a newcomer](GroundTruth::is_with_unheard_newcomer).
+    /// Those of them that are checked again, because they [may be with a newcomer](GroundTruth::is_with_unheard_pair).
     pub(super) postponed: Vec<MessageIndex>,
     /// When it was last current in a settled mesh, or 0.
     settled_at: u64,
@@ -211,7 +211,7 @@ impl Checker {
             truth.coverage.reported += 1;
             return;
         }
-        if truth.is_with_unheard_newcomer(index, self.heard.by(now.saturating_sub(CURRENT_MS))) {
+        if truth.is_with_unheard_pair(index, self.heard.by(now.saturating_sub(CURRENT_MS))) {
             self.postponed.push(index);
             return;
         }

@@ -4,7 +4,7 @@ use overlay_protocol::counts::Cause;
 
 use super::mesh;
 use crate::simulator::directed::{ApplicationPair, NEWS, assert_cause, assert_got, started, subscribe};
-use crate::simulator::ground_truth::{CURRENT_MS, Gaps};
+use crate::simulator::ground_truth::{CURRENT_MS, Gaps, RECOVERY_MS};
 use crate::simulator::network::Crash;
 use crate::simulator::publisher::SMALL;
 use crate::simulator::scaling::LINGER_MS;
@@ -51,6 +51,44 @@ fn a_newcomer_whose_first_sessions_end_at_once_causes_no_doubt() {
     world.crash(3, Crash::Process);
     world.run(5_000);
     finish_without_doubt(world, applications);
+}
+
+#[test]
+fn a_rolling_restart_while_a_newcomer_is_pending_causes_no_gap() {
+    let mut world = started(mesh(3, Gaps::Never));
+    let applications = subscribe(&mut world, NEWS, At::First(0));
+    world.announce_newcomers(4);
+    for host in [2, 1, 0] {
+        world.stop(host);
+        world.start(host);
+        world.run(15_000);
+    }
+    world.finish();
+    assert_got(&mut world, applications, 0);
+}
+
+/// The other daemon is absent before the crashed process is retired, but only after that process was replaced.
+#[test]
+fn a_growth_or_a_restart_right_after_a_crash_causes_no_gap() {
+    let absences: [fn(&mut World); 2] = [|world| world.announce_newcomers(5), |world| world.stop(3)];
+    for absence in absences {
+        let mut world = mesh(4, Gaps::Never);
+        for config in &mut world.configs {
+            config.drain.delay_ms = 500;
+        }
+        let mut world = started(world);
+        let applications = subscribe(&mut world, NEWS, At::Only(0));
+        world.crash(2, Crash::Process);
+        world.start(2);
+        let replaced_at = world.now();
+        world.await_ready();
+        absence(&mut world);
+        assert!(world.now() < replaced_at + 5_000, "the crashed process must not be retired yet");
+        world.run(RECOVERY_MS);
+        assert_cause(&mut world, applications, None);
+        world.finish();
+        assert_got(&mut world, applications, 0);
+    }
 }
 
 /// Daemon 0 learns what daemon 2 believes, and daemon 2 has not noticed the second cut yet. So the time in which an

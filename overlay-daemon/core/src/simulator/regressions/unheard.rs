@@ -7,7 +7,7 @@ use crate::simulator::directed::{
     ApplicationPair, NEWS, assert_cause, assert_got, assert_got_with_gap, started, subscribe,
 };
 use crate::simulator::excuses::Exemption;
-use crate::simulator::ground_truth::{CURRENT_MS, Gaps};
+use crate::simulator::ground_truth::{CURRENT_MS, Gaps, RECOVERY_MS};
 use crate::simulator::network::Crash;
 use crate::simulator::process_set::ProcessSet;
 use crate::simulator::publisher::SMALL;
@@ -44,7 +44,7 @@ fn a_daemon_that_ends_with_a_peer_of_which_only_its_row_has_told_causes_a_gap() 
     world.heal();
     world.cut(&[0, 1], &[2, 3]);
     // Nothing that the new process has sent has crossed the cut, so the checker alone would not insist on a gap.
-    assert_eq!(lose_message(&mut world), Some(Exemption::UnheardSuccessor));
+    assert_eq!(lose_message(&mut world), Some(Exemption::ReplacedUnheard));
     assert_got_with_gap(&mut world, applications, 0);
 }
 
@@ -56,19 +56,18 @@ fn the_successor_of_a_drained_daemon_that_ends_unheard_with_its_peer_can_lose_a_
     world.run(1_000);
     world.cut(&[0, 1], &[2, 3]);
     world.start(3);
-    assert_eq!(lose_message(&mut world), Some(Exemption::UnheardSuccessor));
+    assert_eq!(lose_message(&mut world), Some(Exemption::ReplacedUnheard));
     assert_got(&mut world, applications, 0);
 }
 
-/// This is a limit of the promise.
 #[test]
-fn a_newcomer_that_ends_unheard_with_its_only_peer_can_lose_a_message_without_a_gap() {
+fn a_newcomer_that_ends_unheard_with_its_only_peer_causes_a_gap() {
     let (mut world, applications) = with_applications(3);
     world.announce_newcomers(4);
     world.cut(&[0, 1], &[2, 3]);
     world.start(3);
-    assert_eq!(lose_message(&mut world), Some(Exemption::UnheardNewcomer));
-    assert_got(&mut world, applications, 0);
+    lose_message(&mut world);
+    assert_got_with_gap(&mut world, applications, 0);
 }
 
 /// The session begins just before the cut, so the newcomer's row arrives, but the newcomer is never within reach. Its peer
@@ -98,21 +97,97 @@ fn a_newcomer_that_was_met_only_for_a_moment_and_ends_with_its_peer_causes_a_gap
     }
 }
 
-/// This is a limit of the promise.
-#[test]
-fn a_message_that_only_an_unheard_newcomer_has_comes_when_that_returns() {
-    let (mut world, applications) = with_applications(3);
-    world.announce_newcomers(4);
-    world.cut(&[0, 1], &[2, 3]);
+/// Starts daemon 3 behind the cut, and lets it confirm a message of daemon 2.
+fn accept_with_unheard_daemon(world: &mut World) {
     world.start(3);
     world.run_until("daemon 3 is ready", |world| !is_starting(world, 3));
     let publisher = world.add_publisher("news", At::Only(2), None);
     world.publish(publisher, 1, SMALL);
+    let unheard = world.truth.latest_process(3);
+    assert!(world.truth.messages[0].holders.overlaps(unheard));
+    assert!(!world.daemons[&0].heard.overlaps(unheard));
+}
+
+/// Replaces daemon 2 on this side of the cut, while daemon 3 stays away.
+fn replace_crashed_peer(world: &mut World) {
     world.crash(2, Crash::Process);
-    world.heal();
-    world.cut(&[0, 1, 2], &[3]);
+    world.heal_except(3);
     world.start(2);
-    world.run(30_000);
+    world.run(RECOVERY_MS);
+}
+
+#[test]
+fn a_crash_beside_an_unheard_daemon_that_stays_away_causes_a_gap() {
+    let cut = |world: &mut World| world.cut(&[0, 1], &[2, 3]);
+    // Each leaves the others with another last row of daemon 2.
+    let beginnings: [(usize, &dyn Fn(&mut World)); 4] = [
+        // It has a newcomer.
+        (3, &|world| {
+            world.announce_newcomers(4);
+            world.run(1_000);
+            cut(world);
+        }),
+        // It is from before the mesh grew.
+        (3, &|world| {
+            cut(world);
+            world.announce_newcomers(4);
+        }),
+        // It has a peer without a session.
+        (4, &|world| {
+            world.stop(3);
+            world.run(1_000);
+            cut(world);
+        }),
+        // It has a session with a process that has drained since.
+        (4, &|world| {
+            world.cut(&[2], &[0, 1, 3]);
+            world.stop(3);
+            world.heal();
+            cut(world);
+        }),
+    ];
+    for (members, begin) in beginnings {
+        for cut_ms in [0, 15_000] {
+            let (mut world, applications) = with_applications(members);
+            begin(&mut world);
+            accept_with_unheard_daemon(&mut world);
+            world.run(cut_ms);
+            replace_crashed_peer(&mut world);
+            assert_cause(&mut world, applications, None);
+            assert_got_with_gap(&mut world, applications, 0);
+            assert_eq!(world.finish().exempt, 0);
+            assert_got_with_gap(&mut world, applications, 1);
+        }
+    }
+}
+
+#[test]
+fn a_daemon_that_crashes_with_an_unheard_newcomer_and_is_removed_with_it_causes_a_gap() {
+    let (mut world, applications) = with_applications(3);
+    world.announce_newcomers(4);
+    world.run(1_000);
+    world.cut(&[0, 1], &[2, 3]);
+    accept_with_unheard_daemon(&mut world);
+    world.crash_together(&[2, 3], Crash::Process);
+    world.newcomers.clear();
+    world.replan(2);
+    world.reload_all_peers();
+    world.run(RECOVERY_MS);
+    assert_cause(&mut world, applications, None);
+    assert_got_with_gap(&mut world, applications, 0);
+}
+
+/// This is a limit of the promise.
+#[test]
+fn a_message_of_an_unheard_successor_and_an_unheard_newcomer_comes_when_the_newcomer_returns() {
+    let (mut world, applications) = with_applications(3);
+    world.announce_newcomers(4);
+    world.stop(2);
+    world.run(1_000);
+    world.cut(&[0, 1], &[2, 3]);
+    world.start(2);
+    accept_with_unheard_daemon(&mut world);
+    replace_crashed_peer(&mut world);
     assert_cause(&mut world, applications, None);
     assert_got(&mut world, applications, 0);
     assert_eq!(world.application_ref(applications[0]).checker.postponed, [0]);

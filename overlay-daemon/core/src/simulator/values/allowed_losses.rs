@@ -2,10 +2,10 @@
 //! then no longer expected to have earlier writes. If it could do that at any time, it could hide every loss from the
 //! checker. So the checker allows it only around the faults that the simulation has really caused.
 //!
-//! The manual names these faults: all daemons stop, two end together, or one ends or starts while the others can't hear
-//! it. One crash in a healthy mesh, a rolling restart and a cut are not among them.
+//! The manual names these faults: all daemons stop, one crashes while another is away, or one ends or starts while the
+//! others can't hear it. One crash in a healthy mesh, a rolling restart and a cut are not among them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use overlay_protocol::time::Millis;
@@ -40,6 +40,8 @@ pub(super) struct AllowedLosses {
     processes: BTreeMap<Host, Process>,
     /// Until when each daemon counts as away. That includes the first seconds after it has returned.
     away_until: BTreeMap<Host, u64>,
+    /// The daemons that are away after a crash.
+    crashed: BTreeSet<Host>,
     /// Until when daemons may not have heard each other.
     obstructed_until: Option<u64>,
 }
@@ -62,6 +64,7 @@ impl AllowedLosses {
             clock_error_ms,
             processes: processes(world),
             away_until: BTreeMap::new(),
+            crashed: BTreeSet::new(),
             obstructed_until: None,
         }
     }
@@ -109,6 +112,12 @@ impl AllowedLosses {
             if has_changed && self.may_lose(host, old, now) {
                 may_have_lost = true;
             }
+            if has_changed && old.is_some_and(|process| !process.is_draining) {
+                self.crashed.insert(host);
+            }
+            if new.is_some() && !has_changed && !self.is_away(host, now) {
+                self.crashed.remove(&host);
+            }
             if has_changed || new.is_none() {
                 self.away_until.insert(host, now + CURRENT_MS);
             }
@@ -132,7 +141,8 @@ impl AllowedLosses {
         let was_last_holder = other_processes.all(|other| self.is_away(*other, now));
         let is_another_away = self.away_until.keys().any(|other| *other != host && self.is_away(*other, now));
         let has_crashed = !ended.is_draining;
-        was_last_holder || (has_crashed && is_another_away)
+        let has_another_crashed = self.crashed.iter().any(|other| *other != host && self.is_away(*other, now));
+        was_last_holder || (has_crashed && is_another_away) || has_another_crashed
     }
 
     fn is_away(&self, host: Host, now: u64) -> bool {

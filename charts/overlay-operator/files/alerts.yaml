@@ -209,7 +209,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Values of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} expire within seven days, although they have no ttl.
-          description: With amnesia, a value lasts for 30 days. Set them again, give them a source, or set spec.values.maxLifetime to accept their end.
+          description: With amnesia, a value lasts for 30 days, and its readers then get 503. Set them again, give them a source, or set spec.values.maxLifetime to accept their end.
       - alert: OverlayConfigMapNotWritten
         expr: max by (namespace, exported_namespace, name) (max_over_time(overlay_operator_overlaynode_config_maps_unwritten[2m])) > 0
         for: 10m
@@ -255,8 +255,8 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: The content of a large value of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} is lost.
-          description: Its readers get 503. Set the value again, or delete it.
+          summary: The content of a value of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} is lost.
+          description: It had no ttl and was 30 days old, or was large and no daemon has it. Its readers get 503. Set the key again, or delete it.
       # Tombstones are evicted for values, so they don't count.
       - alert: OverlayValuesRefused
         expr: |

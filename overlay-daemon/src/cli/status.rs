@@ -173,6 +173,7 @@ fn values(stats: overlay_protocol::values::ValueStats, unix_ms: u64) -> Option<S
     let problems = [
         (!stats.is_current, "not current"),
         (stats.unknown_sources > 0, "a source has to fill its prefix"),
+        (stats.lost_contents > 0, "some keys are lost: 'value delete-lost --dry-run' names them"),
         (stats.is_full, "some were dropped for lack of room"),
         (stats.differing_peers > 0, "a peer has other values"),
         (stats.has_wrong_clock, "writes are refused, since the clock is far from those of the peers"),
@@ -181,7 +182,7 @@ fn values(stats: overlay_protocol::values::ValueStats, unix_ms: u64) -> Option<S
     let problems: String =
         problems.iter().filter(|(applies, _)| *applies).map(|(_, text)| format!("; {text}")).collect();
     let keys = if stats.values == 1 { "1 key".to_owned() } else { format!("{} keys", stats.values) };
-    let deleted = stats.tombstones;
+    let deleted = stats.tombstones.saturating_sub(stats.lost_contents);
     let used = HumanBytes(stats.bytes);
     let limit = HumanBytes(stats.max_bytes);
     (stats.bytes > 0 || stats.unknown_sources > 0 || stats.has_wrong_clock)

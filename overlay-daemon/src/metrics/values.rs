@@ -25,13 +25,15 @@ const GAUGES: [Series; 18] = [
         "The Unix time of the hour in which the first value without a source ends by a lifetime that nobody chose, or 0.",
         |it| it.default_expiry_ms / 1_000,
     ),
-    ("overlay_values_lost_contents", "Keys whose large content no daemon has any more.", |it| it.lost_contents),
+    ("overlay_values_lost_contents", "Keys that are unknown because their content is lost.", |it| it.lost_contents),
     (
         "overlay_values_remembers_since_seconds",
         "The Unix time since which the mesh has lost no write, or 0 while the daemon loads its values.",
         |it| it.remembers_since_ms / 1_000,
     ),
-    ("overlay_value_tombstone_bytes", "The part of overlay_value_bytes that tombstones take.", |it| it.tombstone_bytes),
+    ("overlay_value_tombstone_bytes", "The part of overlay_value_bytes that evictable tombstones take.", |it| {
+        it.tombstone_bytes
+    }),
     ("overlay_value_report_bytes", "Bytes that followers' reports take, besides overlay_value_bytes.", |it| {
         it.report_bytes
     }),

@@ -58,8 +58,14 @@ impl Outboxes for Sent {
 /// After an empty part, the daemon gets its own records back, and time passes.
 pub fn values(data: &[u8]) {
     let sources = "r*".parse().into_iter().collect();
-    let limits =
-        ValueLimits { memory_bytes: 1 << 20, max_keys: MAX_KEYS, max_ttl_ms: 60_000, tombstone_ms: 10_000, sources };
+    let limits = ValueLimits {
+        memory_bytes: 1 << 20,
+        max_keys: MAX_KEYS,
+        max_ttl_ms: 60_000,
+        imposed_ttl_ms: Some(60_000),
+        tombstone_ms: 10_000,
+        sources,
+    };
     let mut engine = Engine::new(Incarnation(1), limits, &[TENANT]);
     let mut sent = Sent::default();
     let mut view = View::default();

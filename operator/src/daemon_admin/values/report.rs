@@ -26,7 +26,7 @@ pub(crate) struct ValueReport {
     // Memory and limits.
     /// The memory of values and tombstones.
     pub bytes: u64,
-    /// The part of `bytes` that tombstones take.
+    /// The part of `bytes` that evictable tombstones take.
     pub tombstone_bytes: u64,
     pub max_keys: u64,
     pub max_bytes: u64,
@@ -36,7 +36,7 @@ pub(crate) struct ValueReport {
     pub remembers_since: u64,
     /// Prefixes that wait for their source.
     pub unknown_sources: u64,
-    /// Keys whose large content is lost.
+    /// The part of `tombstones` whose keys are unknown, because their content is lost.
     pub lost_contents: u64,
     /// The Unix time in seconds from which values without a source end by a lifetime that nobody has chosen, or 0.
     pub default_expiry: u64,
@@ -129,6 +129,7 @@ impl ValueReport {
             max_keys: self.max_keys,
             max_bytes: self.max_bytes,
             unknown_sources: self.unknown_sources,
+            lost_contents: self.lost_contents,
             is_full: self.has_dropped,
             ..ValueStats::default()
         };

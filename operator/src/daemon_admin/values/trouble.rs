@@ -19,7 +19,7 @@ pub(crate) enum Trouble {
     WrongClock,
     /// A prefix of keys waits for its source: the program that writes those keys again after a loss.
     SourceUnknown,
-    /// No daemon has the content of a large value, which is stored apart from its key.
+    /// A key is unknown: amnesia has ended its value, or no daemon has its large content.
     ContentLost,
     /// The mesh has lost values at this time.
     Lost(Timestamp),
@@ -79,7 +79,9 @@ impl Trouble {
             Self::SourceUnknown => {
                 "a prefix of spec.values.sources or configMaps is unknown, so its readers get 503".to_owned()
             }
-            Self::ContentLost => "the content of a large value is lost, so its readers get 503".to_owned(),
+            Self::ContentLost => {
+                "a value without a ttl was 30 days old, or a large value is lost, so its readers get 503".to_owned()
+            }
             Self::Lost(at) => format!("values that were written before {at} may be lost"),
             Self::Expiring(at) => format!("values without a ttl or a source begin to expire at {at}"),
         }
@@ -91,7 +93,9 @@ impl Trouble {
             Self::Full => "raise spec.values.memory or spec.values.maxKeys, or delete values",
             Self::WrongClock => "set the clocks of the nodes",
             Self::SourceUnknown => "let its source fill it (`overlay-daemon status` in a daemon's pod names it)",
-            Self::ContentLost => "set that value again, or delete it",
+            Self::ContentLost => {
+                "set that key again, or delete it (`overlay-daemon value delete-lost --dry-run '*'` names it)"
+            }
             Self::Lost(_) => "set those again that have no source",
             Self::Expiring(_) => {
                 "set them again, give them a source, or set spec.values.maxLifetime to accept their end \
@@ -115,6 +119,13 @@ mod tests {
         for today in [23, 29, 30] {
             assert_eq!(troubles(&node, &reports, None, day(today)), [Trouble::Expiring(day(30))], "day {today}");
         }
+    }
+
+    #[test]
+    fn lost_keys_can_fill_the_mesh() {
+        let node = OverlayNode::new("mesh", Default::default());
+        let report = ValueReport { tombstones: 99_990, lost_contents: 99_990, ..ValueReport::healthy() };
+        assert_eq!(troubles(&node, &[report], None, Timestamp::UNIX_EPOCH), [Trouble::Full, Trouble::ContentLost]);
     }
 
     #[test]

@@ -16,7 +16,7 @@
 //! | `feed`, `shared_memory`, `cache`, `feed_task`, `copies`, `monitor`, `watch` | feeds, and what reads from them |
 //! | `handle` | [`Values`] and its settings |
 //! | `request`, `exchange` | the retries of a request, and what each attempt sends |
-//! | `read`, `contents`, `write` | the methods that applications call |
+//! | `read`, `contents`, `write`, `lost` | the methods that applications call |
 
 mod types;
 mod error;
@@ -38,6 +38,7 @@ mod exchange;
 mod read;
 mod contents;
 mod write;
+mod lost;
 
 pub(crate) use cache::Cache;
 pub(crate) use copies::Copies;

@@ -30,8 +30,8 @@ impl Values {
     /// The value of a key, or None if it is absent.
     ///
     /// # Errors
-    /// [`ValueError::Unknown`] if the key has a source and the mesh can't vouch for its absence. Otherwise the token doesn't
-    /// allow reading it, or no daemon is available.
+    /// [`ValueError::Unknown`] if the key's content is lost, or if it has a source and the mesh can't vouch for its
+    /// absence. Otherwise the token doesn't allow reading it, or no daemon is available.
     pub async fn get(&self, key: &Topic) -> Result<(Option<Value>, ValueState), ValueError> {
         let token = self.token_for_copy()?;
         if let Some(token) = &token

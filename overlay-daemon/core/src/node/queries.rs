@@ -16,12 +16,7 @@ impl Node {
     /// Statistics of the value engine.
     #[must_use]
     pub fn value_stats(&self) -> ValueStats {
-        let mut stats = self.cx.values.stats();
-        // Whoever sets `values.maxLifetime` has chosen the lifetime for the writers who name none.
-        if self.cx.config.values.max_lifetime_ms.is_some() {
-            stats.default_expiry_ms = 0;
-        }
-        stats
+        self.cx.values.stats()
     }
 
     /// Whether any peer is configured.

@@ -47,6 +47,12 @@ impl World {
         if let Some(zone) = self.zones.get(host) {
             daemon.node.set_zone(format!("zone-{zone}"));
         }
+        if let Some(amnesia_ms) = self.amnesia_ms {
+            let mut limits = self.configs[host].value_limits();
+            limits.max_ttl_ms = amnesia_ms;
+            limits.imposed_ttl_ms = limits.imposed_ttl_ms.and(Some(amnesia_ms));
+            daemon.node.set_value_limits(limits);
+        }
         if let Some(error_ms) = self.clock_errors.get(host) {
             daemon.clock.set_error(*error_ms);
         }

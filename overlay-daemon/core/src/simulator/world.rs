@@ -69,6 +69,8 @@ pub(super) struct World {
     pub(super) configs: Vec<DaemonConfig>,
     /// How far each daemon's clock is ahead when it starts. Without an entry, it is wrong by up to a day.
     pub(super) clock_errors: Vec<i64>,
+    /// The lifetime that amnesia imposes on values, in place of 30 days.
+    pub(super) amnesia_ms: Option<u64>,
     /// The Kubernetes node of each daemon that has one.
     pub(super) nodes: Vec<usize>,
     /// The zone of each daemon that has one.
@@ -104,6 +106,7 @@ impl World {
             newcomers: BTreeSet::new(),
             configs: vec![default_config(); members.max(MAX_GROWN_DAEMONS)],
             clock_errors: Vec::new(),
+            amnesia_ms: None,
             nodes: Vec::new(),
             zones: Vec::new(),
             excludes_own_zone: false,

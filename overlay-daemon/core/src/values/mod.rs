@@ -13,7 +13,7 @@
 //! - A *filter* is a key, or a prefix such as `flags/*` (`model::filters`).
 //! - A store numbers its changes, and such a number is a *position* (`model::store`).
 //! - The entry of a *large value* only names an [object](overlay_protocol::object). Its *content is lost* if no daemon has that
-//!   object any more (`server::objects`).
+//!   object any more (`server::objects`). So is that of any value which only amnesia has ended (`storage::default_expiries`).
 //! - A *source* is a program that has the authoritative data of a prefix. It writes all its keys at once, with a *fill*
 //!   or a *replace* (`records::client_record`). That leaves a *mark*, an entry which says that the prefix is complete:
 //!   a key without a value there is really absent, and not lost (`model::marks`). A prefix that is not complete is

@@ -31,6 +31,9 @@ pub struct ValueLimits {
     pub memory_bytes: u64,
     pub max_keys: u64,
     pub max_ttl_ms: u64,
+    /// The lifetime that amnesia imposes. A key whose value ends by it is unknown for as long again. None if
+    /// `max_lifetime_ms` is set, which accepts the end of all values.
+    pub imposed_ttl_ms: Option<u64>,
     pub tombstone_ms: u64,
     pub sources: Vec<TopicFilter>,
 }
@@ -71,6 +74,8 @@ impl DaemonConfig {
             memory_bytes: memory_bytes.unwrap_or((self.overlay.memory_bytes / 16).max(bounds::VALUE_BYTES.min)),
             max_keys: max_keys.unwrap_or(100_000),
             max_ttl_ms: max_lifetime_ms.unwrap_or(if self.overlay.amnesia { Values::AMNESIA_MS } else { u64::MAX }),
+            // Even without amnesia, values from before that was turned off have this lifetime.
+            imposed_ttl_ms: max_lifetime_ms.is_none().then_some(Values::AMNESIA_MS),
             tombstone_ms: tombstone_lifetime_ms.unwrap_or(86_400_000),
             sources,
         }

@@ -65,6 +65,18 @@ Examples:
 
 Exit code: 0 the keys are deleted; 1 they are not, or may not be; 2 wrong usage.";
 
+const DELETE_LOST_HELP: &str = "\
+A key is lost if its value had no ttl and has reached the 30 days of amnesia, or if no daemon has its large content. It \
+then fails every list that includes it. Afterwards it reads as absent, so first set those keys again that must stay.
+
+Prints each key that it deletes. It takes 10 s, so that it spares a key which somebody has just set again.
+
+Examples:
+  overlay-daemon value delete-lost 'revoked/*' --dry-run
+  overlay-daemon value delete-lost 'revoked/*'
+
+Exit code: 0 the keys are deleted, or none is lost; 1 they are not, or may not be; 2 wrong usage.";
+
 const FILL_HELP: &str = "\
 Reads one JSON object, and sets a key to the JSON of each member. Readers get them one by one. If they don't fit, \
 nothing changes. To remove the other keys of a prefix too, use 'value replace'.
@@ -135,6 +147,9 @@ pub enum KeyCommand {
     /// Delete a key, or all keys of a prefix
     #[command(aliases = ["rm", "remove", "del"], after_long_help = DELETE_HELP)]
     Delete(DeleteArgs),
+    /// Delete the keys that are unknown because their content is lost
+    #[command(after_long_help = DELETE_LOST_HELP)]
+    DeleteLost(DeleteLostArgs),
     /// Set many keys at once
     #[command(after_long_help = FILL_HELP)]
     Fill(FillArgs),
@@ -187,6 +202,19 @@ pub struct DeleteArgs {
     /// Allow the prefix '*', which covers every key of the mesh
     #[arg(long)]
     pub(super) all: bool,
+    #[command(flatten)]
+    pub(super) common: CommonArgs,
+}
+
+/// Arguments of `overlay-daemon value delete-lost`.
+#[derive(Debug, Args)]
+pub struct DeleteLostArgs {
+    /// Where to look: a prefix such as 'revoked/*', or '*' for all keys
+    #[arg(value_name = "KEYS", value_parser = key_or_prefix)]
+    pub(super) keys: TopicFilter,
+    /// Only print the keys
+    #[arg(long)]
+    pub(super) dry_run: bool,
     #[command(flatten)]
     pub(super) common: CommonArgs,
 }

@@ -20,7 +20,8 @@ use super::connect::connect;
 use super::error::CliError;
 use crate::stderr;
 use args::{
-    BackupArgs, DeleteArgs, FillArgs, GetArgs, KeyCommand, ListArgs, ReplaceArgs, RestoreArgs, SetArgs, WatchArgs,
+    BackupArgs, DeleteArgs, DeleteLostArgs, FillArgs, GetArgs, KeyCommand, ListArgs, ReplaceArgs, RestoreArgs, SetArgs,
+    WatchArgs,
 };
 use files::FileCommand;
 
@@ -54,6 +55,7 @@ async fn run_for_keys(command: KeyCommand) -> Result<(), CliError> {
     | KeyCommand::List(ListArgs { common, .. })
     | KeyCommand::Watch(WatchArgs { common, .. })
     | KeyCommand::Delete(DeleteArgs { common, .. })
+    | KeyCommand::DeleteLost(DeleteLostArgs { common, .. })
     | KeyCommand::Backup(BackupArgs { common, .. })
     | KeyCommand::Restore(RestoreArgs { common, .. })
     | KeyCommand::Fill(FillArgs { common, .. })
@@ -67,6 +69,7 @@ async fn run_for_keys(command: KeyCommand) -> Result<(), CliError> {
         KeyCommand::List(args) => read::list(&values, args).await,
         KeyCommand::Watch(args) => read::watch(&values, args).await,
         KeyCommand::Delete(args) => write::delete(&values, args).await,
+        KeyCommand::DeleteLost(args) => write::delete_lost(&values, args).await,
         KeyCommand::Fill(args) => bulk::fill(&values, args).await,
         KeyCommand::Replace(args) => bulk::replace(&values, args).await,
         KeyCommand::Backup(args) => backup::backup(&values, args).await,

@@ -1,15 +1,15 @@
-//! `overlay-daemon value set` and `delete`.
+//! `overlay-daemon value set`, `delete` and `delete-lost`.
 
 use std::io::{self, IsTerminal};
 use std::path::Path;
 
-use overlay_client::{SetOptions, Value, Values};
+use overlay_client::{SetOptions, Value, Values, printable};
 use overlay_protocol::values::MAX_CONTENT_BYTES;
 use overlay_sidecar::format::readable::value_warning;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio_util::io::InspectReader;
 
-use super::args::{DeleteArgs, SetArgs};
+use super::args::{DeleteArgs, DeleteLostArgs, SetArgs};
 use super::{READ_BYTES, cannot_read, confirm_all, note_folder};
 use crate::cli::error::CliError;
 use crate::cli::json;
@@ -114,4 +114,11 @@ pub(super) async fn delete(values: &Values, args: DeleteArgs) -> Result<(), CliE
         }
     }
     Ok(())
+}
+
+pub(super) async fn delete_lost(values: &Values, args: DeleteLostArgs) -> Result<(), CliError> {
+    note_folder(args.keys.as_str());
+    let keys = if args.dry_run { values.lost_keys(&args.keys).await? } else { values.delete_lost(&args.keys).await? };
+    let lines: String = keys.iter().map(|key| printable(key.as_str()) + "\n").collect();
+    stdout::print(lines.as_bytes())
 }

@@ -127,6 +127,12 @@ impl Node {
         }
     }
 
+    /// Overrides the limits of the configuration. The simulator needs this, because it can't run for 30 days.
+    #[cfg(test)]
+    pub(crate) fn set_value_limits(&mut self, limits: overlay_protocol::config::ValueLimits) {
+        self.cx.values.handle_limits(limits);
+    }
+
     /// Does what the engine has asked for since the last call: sends its answers, and finishes or rejects streams.
     pub(super) fn carry_out_value_commands(&mut self) {
         for command in self.cx.values.take_commands() {

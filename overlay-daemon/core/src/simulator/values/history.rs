@@ -27,6 +27,8 @@ pub(super) struct MeshFacts {
     /// The most by which two daemons' clocks differ.
     pub(super) skew_ms: u64,
     pub(super) max_lifetime_ms: Option<u64>,
+    /// The lifetime that amnesia imposes, if the run is long enough to see its end.
+    pub(super) amnesia_ms: Option<u64>,
 }
 
 /// What a write gives a key.
@@ -35,6 +37,7 @@ struct KeyEffect {
     /// The key's new content. None deletes the key.
     content: Option<Vec<u8>>,
     lifetime_ms: Option<u64>,
+    is_large: bool,
 }
 
 struct RecordedWrite {
@@ -166,8 +169,11 @@ impl History {
             Event::Ended(outcome) => self.record_end(client, outcome),
             Event::Got { key, content, state, asked_at } => {
                 self.judge_remembers_since(client, &state, allowed_losses);
-                // For such an answer the library says that the key is unknown, which is never wrong.
-                let is_unknown = content.is_none() && is_within(&key, REVOKED) && !state.is_synced();
+                self.judge_lost_key(client, &state);
+                // For such an answer the library says that the key is unknown.
+                let is_lost = matches!(state.unknown, Some(Unknown::LostContent(_)));
+                let awaits_source = is_within(&key, REVOKED) && !state.is_synced();
+                let is_unknown = content.is_none() && (is_lost || awaits_source);
                 if !is_unknown {
                     self.judge_content(Reading { reader: client, state: &state, asked_at }, &key, content.as_deref());
                 }
@@ -209,7 +215,8 @@ impl History {
         for draft in drafts {
             let content = (!draft.is_tombstone()).then(|| draft.content().to_vec());
             let lifetime_ms = Some(draft.stamp().at_ms).filter(|ms| *ms > 0);
-            self.writes[index].listed.insert(draft.key().to_owned(), KeyEffect { content, lifetime_ms });
+            let effect = KeyEffect { content, lifetime_ms, is_large: draft.object().is_some() };
+            self.writes[index].listed.insert(draft.key().to_owned(), effect);
             self.by_key.entry(draft.key().to_owned()).or_default().push(index);
         }
     }
@@ -257,6 +264,7 @@ impl History {
         }
         if let Some(state) = state {
             self.judge_remembers_since(host, &state, allowed_losses);
+            self.judge_lost_key(host, &state);
             self.watchers.get_mut(&host).unwrap().state = Some(state);
             // The new state may make the watcher owed any write.
             keys = self.by_key.keys().cloned().collect();
@@ -285,6 +293,23 @@ impl History {
         );
     }
 
+    /// Checks that a key whose content is said to be lost has had a large value, or one that amnesia has ended.
+    fn judge_lost_key(&self, host: Host, state: &State) {
+        let Some(Unknown::LostContent(key)) = &state.unknown else { return };
+        let may_be_lost = |write: &RecordedWrite| {
+            let Some(effect) = write.listed.get(key.as_str()) else { return false };
+            let is_endless = effect.content.is_some() && effect.lifetime_ms.is_none();
+            effect.is_large || (is_endless && self.mesh.amnesia_ms.is_some_and(|ms| self.may_be_older(write, ms)))
+        };
+        let is_explained = self.possible_writes(key.as_str()).any(may_be_lost);
+        assert!(is_explained, "{}: client {host} is told that {key} is lost, and no write explains that", self.now);
+    }
+
+    /// Whether some clock may say that a write is at least this old.
+    fn may_be_older(&self, write: &RecordedWrite, age_ms: u64) -> bool {
+        write.began_at + age_ms <= self.now + self.mesh.skew_ms + CLIENT_ERROR_MS
+    }
+
     /// The known keys that a write may have changed.
     fn keys_of(&self, index: usize) -> Vec<String> {
         let write = &self.writes[index];
@@ -310,10 +335,10 @@ impl History {
         let Some(effect) = write.listed.get(key) else {
             return content.is_none() && write.may_delete(key);
         };
-        // Under a source, the end of the longest lifetime makes a key unknown, and not absent.
-        let imposed_ms = if is_within(key, REVOKED) { None } else { self.mesh.max_lifetime_ms };
-        let latest_clock = self.now + self.mesh.skew_ms + CLIENT_ERROR_MS;
-        let may_have_expired = effect.lifetime_ms.or(imposed_ms).is_some_and(|ms| write.began_at + ms <= latest_clock);
+        // After the lifetime of amnesia, a key is unknown for as long again. Under a source, it never becomes absent.
+        let absent_after_ms = self.mesh.max_lifetime_ms.or(self.mesh.amnesia_ms.map(|ms| 2 * ms));
+        let imposed_ms = if is_within(key, REVOKED) { None } else { absent_after_ms };
+        let may_have_expired = effect.lifetime_ms.or(imposed_ms).is_some_and(|ms| self.may_be_older(write, ms));
         effect.content.as_deref() == content || (content.is_none() && may_have_expired)
     }
 
@@ -394,9 +419,10 @@ impl History {
         self.checked.extend(of_others.map(|index| (reading.reader, index)));
     }
 
-    /// Whether the lifetime that a write gave a key has ended so long ago that a current reader must know.
+    /// Whether the lifetime of a key has ended so long ago that a current reader must know.
     fn must_have_expired(&self, reading: Reading<'_>, write: &RecordedWrite, key: &str) -> bool {
-        let Some(lifetime_ms) = write.listed.get(key).and_then(|effect| effect.lifetime_ms) else { return false };
+        let own_ms = write.listed.get(key).and_then(|effect| effect.lifetime_ms);
+        let Some(lifetime_ms) = own_ms.or(self.mesh.amnesia_ms) else { return false };
         let Some(due_since) = write.due_since else { return false };
         reading.state.is_synced() && due_since + lifetime_ms < reading.asked_at
     }

@@ -108,7 +108,11 @@ impl Scene {
         }
         world.start_all();
         world.await_ready();
-        let mesh = MeshFacts { skew_ms: 2 * max_error_ms, max_lifetime_ms: values.max_lifetime_ms };
+        let mesh = MeshFacts {
+            skew_ms: 2 * max_error_ms,
+            max_lifetime_ms: values.max_lifetime_ms,
+            amnesia_ms: world.amnesia_ms,
+        };
         let allowed_losses = AllowedLosses::new(&world, max_error_ms);
         Self { world, history: History::new(mesh), allowed_losses, added_at: BTreeMap::new() }
     }

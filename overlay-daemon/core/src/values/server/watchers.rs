@@ -44,7 +44,7 @@ pub(crate) struct Watchers {
     flushed: Heads,
     /// The daemon's standing at the last flush.
     standing: Option<Standing>,
-    /// The table's count of changes to the keys whose object is lost, at the last flush. A watch learns of such keys
+    /// The table's count of changes to the keys whose content is lost, at the last flush. A watch learns of such keys
     /// through its standing, so a change of this count is treated as a new standing.
     lost_changes: u64,
     /// It grows whenever `standing` or `lost_changes` changes, so that a watcher can skip comparing its standing.

@@ -57,6 +57,9 @@ pub(crate) struct TableStats {
     /// The targets among `without_source`. The operator writes them again, so it doesn't count them as a risk.
     pub(crate) targets: u64,
     pub(crate) tombstones: u64,
+    /// The part of `tombstones` whose content is lost. No purge removes them.
+    pub(crate) lost_tombstones: u64,
+    /// The memory of the other tombstones.
     pub(crate) tombstone_bytes: u64,
     /// Reports and their tombstones.
     pub(crate) report_entries: u64,
@@ -66,7 +69,7 @@ pub(crate) struct TableStats {
     pub(crate) report_evictions: u64,
     /// How often a large value has come or gone. A reader of `Accounting::objects` can tell from it when to look again.
     pub(crate) object_changes: u64,
-    /// How often the tombstone of a value whose object is lost has come or gone. Watches are updated when this changes.
+    /// How often the tombstone of a value whose content is lost has come or gone. Watches are updated when this changes.
     pub(crate) lost_changes: u64,
     /// How many keys have come from a peer although they are older than a purged tombstone. Each may be a deleted key
     /// that has returned. The table counts this itself.
@@ -82,7 +85,7 @@ pub(crate) struct Accounting {
     pub(crate) report_shares: ReportShares,
     /// The large values.
     pub(crate) objects: Store,
-    /// The tombstones of the values whose object is lost.
+    /// The tombstones of the values whose content is lost.
     pub(crate) lost: Store,
     pub(super) default_expiries: DefaultExpiries,
 }
@@ -118,7 +121,11 @@ impl Accounting {
             }
         } else if entry.is_tombstone() {
             direction.update_sum(&mut stats.tombstones, 1);
-            direction.update_sum(&mut stats.tombstone_bytes, entry.memory());
+            if entry.is_lost_content() {
+                direction.update_sum(&mut stats.lost_tombstones, 1);
+            } else {
+                direction.update_sum(&mut stats.tombstone_bytes, entry.memory());
+            }
         } else {
             direction.update_sum(&mut stats.values, 1);
             if !has_source(entry, limits) {

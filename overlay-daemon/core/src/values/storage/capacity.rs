@@ -248,8 +248,14 @@ mod tests {
 
     #[test]
     fn tombstones_may_take_half_of_what_live_keys_leave_and_at_least_a_quarter() {
-        let limits =
-            ValueLimits { memory_bytes: 1 << 20, max_keys: 80, max_ttl_ms: 1, tombstone_ms: 1, sources: Vec::new() };
+        let limits = ValueLimits {
+            memory_bytes: 1 << 20,
+            max_keys: 80,
+            max_ttl_ms: 1,
+            imposed_ttl_ms: None,
+            tombstone_ms: 1,
+            sources: Vec::new(),
+        };
         let keys = |keys| Usage { keys, ..Usage::default() };
         for (live, tombstones, excess) in [(0, 40, 0), (0, 80, 40), (20, 31, 1), (40, 21, 1), (60, 20, 0), (90, 25, 5)]
         {

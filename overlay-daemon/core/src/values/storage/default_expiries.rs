@@ -1,13 +1,16 @@
-//! Finds the first value that will be absent although its writer has not asked for that.
+//! Values that end although nobody has asked for that.
 //!
-//! With amnesia, a value without a `ttl` ends after 30 days. Its users must hear of that in time, unless somebody writes
-//! it again: a source refills its prefix, followers renew their reports, and the operator renews its targets.
+//! With amnesia, a value without a `ttl` ends after 30 days. Its content must go (I-8), but "absent" would be a wrong
+//! answer, so the key becomes unknown for another 30 days. Its users must hear of that in time.
+//!
+//! Neither applies if somebody writes the value again: a source refills its prefix, followers renew their reports, and
+//! the operator renews its targets.
 
 use std::collections::BTreeMap;
 
 use overlay_protocol::config::ValueLimits;
 use overlay_protocol::grant::is_target;
-use overlay_protocol::values::model::entry::{Entry, NEVER};
+use overlay_protocol::values::model::entry::{Entry, NEVER, Stamp, Version};
 use overlay_protocol::values::model::marks::has_source;
 use overlay_protocol::values::model::reports::is_report;
 
@@ -26,7 +29,7 @@ impl DefaultExpiries {
         }
     }
 
-    /// `limits` must have the same sources as when the entry was added.
+    /// `limits` must be the same as when the entry was added.
     pub(crate) fn remove(&mut self, entry: &Entry, limits: &ValueLimits) {
         let Some(hour_ms) = last_hour_ms(entry, limits) else { return };
         match self.counts.get_mut(&hour_ms) {
@@ -44,28 +47,55 @@ impl DefaultExpiries {
 /// The beginning of the hour in which the entry ends. None unless it is a value that counts.
 fn last_hour_ms(entry: &Entry, limits: &ValueLimits) -> Option<u64> {
     let ends_ms = entry.stamp().at_ms;
-    let ends_by_default = entry.has_default_lifetime() && ends_ms != NEVER;
-    if !ends_by_default || entry.is_mark() {
+    unknown_until_ms(entry, limits).map(|_| ends_ms - ends_ms % HOUR_MS)
+}
+
+/// Until when the key is unknown once this value has ended. None unless it is a value that only amnesia ends.
+pub(super) fn unknown_until_ms(entry: &Entry, limits: &ValueLimits) -> Option<u64> {
+    let imposed_ttl_ms = limits.imposed_ttl_ms?;
+    let Stamp { version, at_ms: ends_ms } = entry.stamp();
+    if !entry.has_default_lifetime() || ends_ms == NEVER || entry.is_mark() {
         return None;
     }
+    // A much shorter lifetime comes from a `maxLifetime` that was set when the value was written. The comparison is
+    // loose, because a version may be ahead of the time at which its lifetime began.
+    let was_chosen = ends_ms.saturating_sub(version.unix_ms()) < imposed_ttl_ms / 2;
     let is_written_again = has_source(entry, limits) || is_report(entry) || is_target(entry.key_bytes());
-    (!is_written_again).then_some(ends_ms - ends_ms % HOUR_MS)
+    (!was_chosen && !is_written_again).then(|| ends_ms.saturating_add(imposed_ttl_ms))
+}
+
+/// The tombstone that makes the key unknown. None unless the entry is a value that only amnesia ends.
+///
+/// Its tag is raised, so that it wins over the plain tombstone which a daemon of 0.12, or one with other settings, makes
+/// of the same value.
+pub(super) fn lost_tombstone(entry: &Entry, limits: &ValueLimits) -> Option<Entry> {
+    let until_ms = unknown_until_ms(entry, limits)?;
+    let Stamp { version, at_ms } = entry.stamp();
+    let version = Version { tag: version.tag.saturating_add(1), ..version };
+    Some(entry.stamped(Stamp { version, at_ms }).lost(at_ms, until_ms))
 }
 
 #[cfg(test)]
 mod tests {
     use overlay_protocol::config::Values;
-    use overlay_protocol::values::model::entry::{Kind, Stamp, Version};
+    use overlay_protocol::values::model::entry::Kind;
 
     use super::super::capacity::Usage;
-    use super::super::table::{TableContext, ValueTable};
+    use super::super::table::{Merged, TableContext, ValueTable};
     use super::*;
 
     const LIFETIME_MS: u64 = Values::AMNESIA_MS;
 
     fn limits(source: &str) -> ValueLimits {
         let sources = vec![source.parse().unwrap()];
-        ValueLimits { memory_bytes: 1 << 20, max_keys: 99, max_ttl_ms: LIFETIME_MS, tombstone_ms: 1, sources }
+        ValueLimits {
+            memory_bytes: 1 << 20,
+            max_keys: 99,
+            max_ttl_ms: LIFETIME_MS,
+            imposed_ttl_ms: Some(LIFETIME_MS),
+            tombstone_ms: 1,
+            sources,
+        }
     }
 
     fn context(limits: &ValueLimits, now_ms: u64) -> TableContext<'_> {
@@ -86,6 +116,7 @@ mod tests {
             ("revoked/a", 0, LIFETIME_MS, Some(LIFETIME_MS)),
             ("revoked/a", LIFETIME_MS, LIFETIME_MS, None),
             ("revoked/a", 0, NEVER, None),
+            ("revoked/a", 0, HOUR_MS, None),
             ("sourced/a", 0, LIFETIME_MS, None),
             ("sourced/*", 0, LIFETIME_MS, None),
             (".overlay/targets/a", 0, LIFETIME_MS, None),
@@ -94,6 +125,36 @@ mod tests {
             let mut table = ValueTable::new();
             table.insert(written(Kind::Bytes, key, 5, ttl_ms, max_ttl_ms), context(&limits, 5));
             assert_eq!(table.default_expiry_ms(), expected, "{key} {ttl_ms} {max_ttl_ms}");
+            table.expire(context(&limits, LIFETIME_MS + 5));
+            assert_eq!(table.lost().len(), expected.iter().len(), "{key} {ttl_ms} {max_ttl_ms}");
+        }
+    }
+
+    #[test]
+    fn the_key_is_unknown_however_the_end_arrives_and_takes_room_that_no_purge_frees() {
+        let limits = limits("other/*");
+        let value = written(Kind::Bytes, "a", 5, 0, LIFETIME_MS);
+        let ends_ms = value.stamp().at_ms;
+        let plain = value.ended(Kind::Expired, ends_ms);
+        for (arrivals, now_ms) in [([&value, &plain], ends_ms - 1), ([&plain, &value], ends_ms)] {
+            let mut table = ValueTable::new();
+            assert_eq!(table.merge(arrivals[0].clone(), context(&limits, now_ms)), Merged::Done);
+            assert_eq!(table.merge(arrivals[1].clone(), context(&limits, now_ms)), Merged::CreatedTombstone);
+            assert_eq!(table.store().get(b"a").unwrap().lost_until_ms(), Some(ends_ms + LIFETIME_MS));
+            assert_eq!(table.tombstone_usage(), Usage::default());
+        }
+    }
+
+    #[test]
+    fn a_large_value_whose_object_is_lost_is_unknown_beyond_an_end_that_nobody_has_chosen() {
+        let limits = limits("other/*");
+        for (ttl_ms, until_ms) in [(None, 2 * LIFETIME_MS), (Some(LIFETIME_MS), LIFETIME_MS)] {
+            let draft = Entry::new(Kind::Object, "a", "", &[0; 40], ttl_ms).unwrap();
+            let large = draft.written(Version::default(), 0, LIFETIME_MS);
+            let mut table = ValueTable::new();
+            table.insert(large.clone(), context(&limits, 0));
+            table.forget_content(&large, context(&limits, 1));
+            assert_eq!(table.store().get(b"a").unwrap().lost_until_ms(), Some(until_ms));
         }
     }
 

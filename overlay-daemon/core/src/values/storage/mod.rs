@@ -16,7 +16,7 @@
 //! | `purge` | The agreement among daemons to remove tombstones early |
 //! | `capacity` | Whether a write fits, and which tombstones to purge if not |
 //! | `report_shares` | Shares the capacity for reports among applications |
-//! | `default_expiries` | Finds the first value that ends although its writer has chosen no lifetime |
+//! | `default_expiries` | Finds the values that end although nobody has chosen their lifetime, and makes their keys unknown |
 //! | `accounting` | Digests, totals and indexes, updated with each entry |
 //! | `table` | The values of one tenant at one daemon |
 

@@ -17,6 +17,7 @@ use overlay_protocol::values::model::store::Store;
 
 use super::accounting::{Accounting, BUCKETS, TableStats, compute_digests};
 use super::capacity::{Growth, Usage};
+use super::default_expiries::{lost_tombstone, unknown_until_ms};
 use super::notes::{Note, Notes, PrefixClocks};
 use super::purge::{PurgeAgreement, Watermark};
 use super::report_shares::ReportShares;
@@ -97,7 +98,7 @@ impl ValueTable {
         self.accounting.objects.iter()
     }
 
-    /// The tombstones of the large values whose object is lost.
+    /// The tombstones of the values whose content is lost.
     pub(crate) fn lost(&self) -> &Store {
         &self.accounting.lost
     }
@@ -141,9 +142,14 @@ impl ValueTable {
         Usage { keys: self.store.len() as u64 - report_entries, bytes: self.store.bytes() - report_bytes, report_bytes }
     }
 
+    /// What a purge could free. The tombstones of lost contents are not part of it.
     pub(crate) fn tombstone_usage(&self) -> Usage {
         let stats = self.stats();
-        Usage { keys: stats.tombstones, bytes: stats.tombstone_bytes, report_bytes: stats.report_tombstone_bytes }
+        Usage {
+            keys: stats.tombstones - stats.lost_tombstones,
+            bytes: stats.tombstone_bytes,
+            report_bytes: stats.report_tombstone_bytes,
+        }
     }
 
     /// Whether the prefix of a source is complete.
@@ -171,6 +177,7 @@ impl ValueTable {
     /// Stores an entry of a peer if it is newer than the one of its key.
     pub(crate) fn merge(&mut self, mut entry: Entry, cx: TableContext<'_>) -> Merged {
         let mut merged = Merged::Done;
+        let sent_version = entry.version();
         // An entry that a replace has deleted, or that has expired on its way, is merged as its tombstone. The peer may
         // not know of the replace, but expires the value by itself.
         let cutoff = self.notes.cutoff(entry.key_bytes());
@@ -179,6 +186,13 @@ impl ValueTable {
             merged = Merged::CreatedTombstone;
         } else if entry.has_expired(cx.now_ms) {
             entry = tombstone_of_expired(&entry, cx.limits);
+        }
+        // A peer of 0.12, or one with other settings, takes the key for absent where this daemon takes it for unknown.
+        if let Some(tombstone) = self.lost_in_place_of(&entry, cx.limits) {
+            entry = tombstone;
+        }
+        if entry.is_lost_content() && entry.version() != sent_version {
+            merged = Merged::CreatedTombstone;
         }
 
         let held = self.store.get(entry.key_bytes());
@@ -218,6 +232,16 @@ impl ValueTable {
         }
         self.insert(entry, cx);
         merged
+    }
+
+    /// The tombstone that this table would have made itself, if `entry` is the plain end of a value that only amnesia
+    /// ends. The peer's clock has reached that end first.
+    fn lost_in_place_of(&self, entry: &Entry, limits: &ValueLimits) -> Option<Entry> {
+        if !entry.is_tombstone() || entry.is_lost_content() {
+            return None;
+        }
+        let value = self.store.get(entry.key_bytes()).filter(|held| held.stamp() == entry.stamp())?;
+        lost_tombstone(value, limits)
     }
 
     /// Takes note of an offered version. If it has lost, it is never merged, but its request may still be
@@ -287,7 +311,8 @@ impl ValueTable {
     pub(crate) fn forget_content(&mut self, value: &Entry, cx: TableContext<'_>) {
         let Some(held) = self.accounting.objects.get(value.key_bytes()) else { return };
         if held.version() == value.version() {
-            self.insert(held.lost(cx.now_ms), cx);
+            let until_ms = unknown_until_ms(held, cx.limits).unwrap_or(held.stamp().at_ms);
+            self.insert(held.lost(cx.now_ms, until_ms), cx);
         }
     }
 
@@ -355,8 +380,7 @@ impl ValueTable {
             return entry.stamp().at_ms;
         }
         if !is_purgeable(entry) {
-            // The tombstone of a lost content lasts until its value would have expired. That of a mark stays until the
-            // next fill replaces it.
+            // The tombstone of a lost content names its own end. That of a mark stays until the next fill replaces it.
             return entry.lost_until_ms().unwrap_or(NEVER);
         }
         // An ordinary tombstone goes once a purge has released it or its lifetime is over. A replace that is under way
@@ -416,8 +440,7 @@ impl ValueTable {
 ///
 /// - The tombstone of a mark has the time at which its prefix stopped being complete. The next fill deletes the
 ///   unlisted keys from before that time.
-/// - The tombstone of a lost content lets readers see its key as unknown, and not as absent, until the value would have
-///   expired.
+/// - The tombstone of a lost content lets readers see its key as unknown, and not as absent.
 fn is_purgeable(entry: &Entry) -> bool {
     entry.is_tombstone() && !entry.is_mark() && !entry.is_lost_content()
 }
@@ -426,8 +449,11 @@ fn has_note_expired(clocks: PrefixClocks, cx: TableContext<'_>) -> bool {
     Version::ms_of(clocks.last_clock()).saturating_add(cx.prefix_note_lifetime_ms()) < cx.now_ms
 }
 
-/// The tombstone of an entry whose lifetime is over. It says *forgotten* if the key may still exist at its source.
+/// The tombstone of an entry whose lifetime is over. It says *forgotten* unless somebody has meant the value to end.
 fn tombstone_of_expired(entry: &Entry, limits: &ValueLimits) -> Entry {
+    if let Some(tombstone) = lost_tombstone(entry, limits) {
+        return tombstone;
+    }
     let has_source = entry.is_mark() || marks::has_source(entry, limits);
     // The entry is the tombstone of a lost content. Its successor needs a higher version to win over it.
     if let Some(until_ms) = entry.lost_until_ms() {
@@ -454,8 +480,14 @@ mod tests {
 
     #[test]
     fn a_flood_of_reports_from_peers_is_bounded_and_leaves_all_room_to_other_values() {
-        let limits =
-            ValueLimits { memory_bytes: 40_000, max_keys: 2, max_ttl_ms: NEVER, tombstone_ms: 1, sources: Vec::new() };
+        let limits = ValueLimits {
+            memory_bytes: 40_000,
+            max_keys: 2,
+            max_ttl_ms: NEVER,
+            imposed_ttl_ms: None,
+            tombstone_ms: 1,
+            sources: Vec::new(),
+        };
         let cx = TableContext { limits: &limits, others: Usage::default(), now_ms: 2 };
         let mut table = ValueTable::new();
         for number in 0..100 {

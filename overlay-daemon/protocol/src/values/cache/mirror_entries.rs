@@ -35,8 +35,7 @@ pub(crate) struct MirrorEntries {
     /// How often a daemon has sent a hidden value after all. A reader that has skipped hidden values looks at them
     /// again when this number changes.
     revivals: u64,
-    /// The tombstones of large values whose object is lost. Readers see these keys as unknown, and not as absent,
-    /// until the value would have expired.
+    /// The tombstones of values whose content is lost. Readers see these keys as unknown, and not as absent.
     lost: Store,
     /// [`Self::review`] has nothing to do before this time, unless the standing changes.
     next_review_ms: u64,
@@ -256,11 +255,15 @@ impl MirrorEntries {
         }
     }
 
-    /// Takes the tombstones out of `lost` that have expired or that the daemon lacks. Their keys are then no longer
-    /// unknown.
+    /// Takes the tombstones out of `lost` that have expired, or that the daemon lacks and will not get. Their keys are
+    /// then no longer unknown.
     fn review_lost(&mut self, standing: &Standing, unix_ms: u64, interests: &mut Interests) {
         let has_expired = |entry: &Entry| entry.lost_until_ms().is_none_or(|until_ms| until_ms <= unix_ms);
-        let has_ended = |entry: &&Entry| has_expired(entry) || self.absent_at_daemon.contains_key(entry.key_bytes());
+        let is_gone = |entry: &Entry| {
+            self.absent_at_daemon.contains_key(entry.key_bytes())
+                && !matches!(self.explain_absence(entry, standing, unix_ms), Absence::MayStillCome)
+        };
+        let has_ended = |entry: &&Entry| has_expired(entry) || is_gone(entry);
         let ended: Vec<Entry> = self.lost.iter().filter(has_ended).cloned().collect();
         for entry in ended {
             self.lost.remove(entry.key_bytes());

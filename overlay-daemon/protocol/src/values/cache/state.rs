@@ -17,7 +17,7 @@ pub struct State {
     /// Why the reader may lack writes that were accepted more than 10 s ago. None if the reader is current.
     pub doubt: Option<Doubt>,
     /// Why the reader is not complete: a prefix waits for its source, the daemon has dropped values for lack of memory,
-    /// or the content of a large value is lost. None if the reader is complete.
+    /// or the content of a value is lost. None if the reader is complete.
     pub unknown: Option<Unknown>,
     /// A detail of `unknown`: why the prefix waits for its source, for example because it was never filled. None if
     /// `unknown` has another reason, or if the daemon has named no cause.

@@ -17,7 +17,7 @@ use crate::values::model::entry::Entry;
 use crate::values::model::reports;
 use crate::values::model::store::Store;
 use crate::values::records::client_record::Update;
-use crate::values::records::standing::Standing;
+use crate::values::records::standing::{Standing, Unknown};
 
 /// What a key or prefix of a mirror takes, apart from its values.
 const INTEREST_BYTES: u64 = 320;
@@ -302,9 +302,16 @@ impl View {
             // The daemon has no entry. The known value is shown only if the daemon may just be behind.
             None => holds_without_daemon(value, standing, time),
         };
-        let value = self.newest(key.as_str()).filter(|entry| !entry.is_tombstone() && is_shown(entry));
+        let newest = self.newest(key.as_str());
+        let value = newest.filter(|entry| !entry.is_tombstone() && is_shown(entry));
         let values = Vec::from_iter(value.cloned());
-        Some(Answer { values, state: State::from(standing), has_source: standing.has_source() })
+        let mut state = State::from(standing);
+        // This daemon is behind another one, which has said that the key's content is lost.
+        let is_behind = sent.is_some() || newest.is_some_and(|entry| standing.may_be_on_its_way(entry));
+        if is_behind && newest.is_some_and(Entry::is_lost_content) {
+            state.unknown.get_or_insert_with(|| Unknown::LostContent(key.clone()));
+        }
+        Some(Answer { values, state, has_source: standing.has_source() })
     }
 }
 

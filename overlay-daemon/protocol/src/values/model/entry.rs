@@ -46,8 +46,8 @@ const OVERHEAD_BYTES: u64 = 112;
 /// The bits of a clock that count writes within a millisecond.
 const COUNTER_BITS: u32 = 16;
 
-/// A tombstone has a *remark* in place of a content type. This remark says that the value's object is lost. It is
-/// followed by the time at which the value would have expired.
+/// A tombstone has a *remark* in place of a content type. This remark says that the value's content is lost. It is
+/// followed by the time until which the key is unknown.
 const LOST_REMARK: &str = "lost until ";
 
 /// Orders the writes to a key: the higher one wins.
@@ -156,7 +156,7 @@ pub enum Kind {
     /// The lifetime of the value has ended.
     Expired,
     /// The mesh has lost the key's value, although no writer has deleted it. For example, the value's object is lost,
-    /// or a source's value has reached the default lifetime. The key may still exist at its source.
+    /// or the value has reached the default lifetime. The key may still exist at its source.
     Forgotten,
 }
 
@@ -256,18 +256,19 @@ impl Entry {
         self.content_type()
     }
 
-    /// The tombstone of a large value whose object is lost.
-    pub fn lost(&self, at_ms: u64) -> Self {
-        self.forgotten(at_ms, &format!("{LOST_REMARK}{}", self.stamp().at_ms))
+    /// The tombstone of a value whose content is lost at `at_ms`. Its key is unknown until `until_ms`.
+    pub fn lost(&self, at_ms: u64, until_ms: u64) -> Self {
+        self.forgotten(at_ms, &format!("{LOST_REMARK}{until_ms}"))
     }
 
-    /// Whether it stands for a large value whose object no daemon has any more.
+    /// Whether it stands for a value that nobody has meant to end: no daemon has its object any more, or amnesia has
+    /// purged it.
     pub fn is_lost_content(&self) -> bool {
         self.lost_until_ms().is_some()
     }
 
-    /// For the tombstone of a large value whose object is lost, the time at which the value would have expired. The
-    /// tombstone is kept until then, so that readers see the key as unknown and not as absent.
+    /// For the tombstone of a lost content, the time until which readers see the key as unknown and not as absent. The
+    /// tombstone is kept until then.
     pub fn lost_until_ms(&self) -> Option<u64> {
         if self.kind() != Kind::Forgotten {
             return None;

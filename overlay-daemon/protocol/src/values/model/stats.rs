@@ -22,12 +22,13 @@ pub struct ValueStats {
     /// The Unix time at which the first value without a source ends by a lifetime that nobody has chosen, rounded down
     /// to the hour. 0 if there is no such value.
     pub default_expiry_ms: u64,
-    /// Keys whose large value was stored as an object that no daemon has any more.
+    /// The part of `tombstones` whose keys are unknown, because their content is lost. They can't be evicted.
     pub lost_contents: u64,
     /// The most keys for which the daemon accepts writes.
     pub max_keys: u64,
     /// The memory that values and tombstones take.
     pub bytes: u64,
+    /// The part of `bytes` that an eviction of tombstones can free.
     pub tombstone_bytes: u64,
     pub report_bytes: u64,
     /// The most `bytes` for which the daemon accepts writes.
@@ -77,8 +78,9 @@ impl ValueStats {
     pub fn lacks_capacity(&self, sources: u64) -> bool {
         /// The memory that the largest inline value takes, with its key and content type.
         const LARGEST_ENTRY_BYTES: u64 = MAX_CONTENT_BYTES as u64 + 1_024;
-        // Tombstones can be evicted. Each source that has filled its prefix takes one more key.
-        let keys = self.values.saturating_add(sources.saturating_sub(self.unknown_sources));
+        // Other tombstones can be evicted. Each source that has filled its prefix takes one more key.
+        let marks = sources.saturating_sub(self.unknown_sources);
+        let keys = self.values.saturating_add(self.lost_contents).saturating_add(marks);
         let bytes = self.bytes.saturating_sub(self.tombstone_bytes);
         self.is_full || keys >= self.max_keys || bytes.saturating_add(LARGEST_ENTRY_BYTES) > self.max_bytes
     }

@@ -82,8 +82,12 @@ pub enum Unknown {
     /// The daemon has dropped values.
     #[error("the daemon has more values than it can hold: raise values.memory and values.maxKeys")]
     Full,
-    /// No daemon has the object of this key's large value any more.
-    #[error("the content of {0} is lost or was removed: set the key again, or delete it")]
+    /// This key's value had no `ttl` and has reached the 30 days of amnesia, or no daemon has the object of its large
+    /// value any more.
+    #[error(
+        "the content of {0} is lost, since it had no ttl and was 30 days old, or was large and no daemon has it: set \
+         the key again, or delete it ('overlay-daemon value delete-lost' deletes all such keys)"
+    )]
     LostContent(Topic),
 }
 

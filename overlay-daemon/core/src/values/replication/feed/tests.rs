@@ -27,8 +27,14 @@ impl Sender {
 
     /// Sets a key to a value that takes a record of its own.
     fn set(&mut self, key: &str) {
-        let limits =
-            ValueLimits { memory_bytes: 1 << 20, max_keys: 9, max_ttl_ms: NEVER, tombstone_ms: 1, sources: Vec::new() };
+        let limits = ValueLimits {
+            memory_bytes: 1 << 20,
+            max_keys: 9,
+            max_ttl_ms: NEVER,
+            imposed_ttl_ms: None,
+            tombstone_ms: 1,
+            sources: Vec::new(),
+        };
         let stamp = Stamp { version: Version { clock: self.table.store().head(), tag: 1 }, at_ms: NEVER };
         let entry = Entry::new(Kind::Bytes, key, "", &vec![0; 40_000], None).unwrap().stamped(stamp);
         self.table.insert(entry, TableContext { limits: &limits, others: Usage::default(), now_ms: 0 });

@@ -16,8 +16,14 @@ use crate::values::storage::capacity::Usage;
 use crate::values::storage::notes::PrefixClocks;
 use crate::values::storage::table::TableContext;
 
-static LIMITS: ValueLimits =
-    ValueLimits { memory_bytes: 1 << 20, max_keys: 1_000, max_ttl_ms: 1_000, tombstone_ms: 1, sources: Vec::new() };
+static LIMITS: ValueLimits = ValueLimits {
+    memory_bytes: 1 << 20,
+    max_keys: 1_000,
+    max_ttl_ms: 1_000,
+    imposed_ttl_ms: None,
+    tombstone_ms: 1,
+    sources: Vec::new(),
+};
 
 /// The sessions of clients, in a daemon without peers.
 #[derive(Default)]

@@ -141,12 +141,29 @@ fn a_value_whose_content_is_lost_leaves_open_watches_when_its_lifetime_ends() {
     let large = large.stamped(Stamp { at_ms: TIME.unix_ms + 1_000, ..large.stamp() });
     let mut watch = watch(&mut view, id, &["*"], std::slice::from_ref(&large));
     assert_eq!(take_entries(&mut view, id, &mut watch).len(), 1);
-    view.handle_update(id, update(&[large.lost(TIME.unix_ms)]), TIME).unwrap();
+    view.handle_update(id, update(&[large.lost(TIME.unix_ms, large.stamp().at_ms)]), TIME).unwrap();
     assert_eq!(take_entries(&mut view, id, &mut watch), []);
 
     let later = Time { now: TIME.now.after(1_000), unix_ms: TIME.unix_ms + 1_000 };
     view.handle_update(id, update(&[]), later).unwrap();
     assert_eq!(take_entries(&mut view, id, &mut watch), [Change::Entry(large.ended(Kind::Expired, later.unix_ms))]);
+}
+
+#[test]
+fn a_lost_key_stays_unknown_at_daemons_that_have_not_heard_of_the_loss() {
+    let key: Topic = "a".parse().unwrap();
+    let unknown = Some(Unknown::LostContent(key.clone()));
+    let old = value("a", 2_000);
+    let mut view = View::default();
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+    load(&mut view, id, &["a"], std::slice::from_ref(&old));
+    read_a(&mut view, &update(&[old.lost(TIME.unix_ms, NEVER)]));
+
+    for behind in [update(&[old]), update(&[])] {
+        assert_eq!(view.handle_read(&key, &behind, TIME).unwrap().state.unknown, unknown);
+    }
+    view.handle_update(id, update(&[]), TIME).unwrap();
+    assert_eq!(view.get(id, &key, TIME).unwrap().state.unknown, unknown);
 }
 
 #[test]

@@ -65,7 +65,7 @@ pub fn newest(path: &Path) -> PathBuf {
 
 /// The files that take the place of the `overlay.toml` at `path`, if they exist.
 #[must_use]
-pub fn newer(path: &Path) -> [PathBuf; 2] {
+pub fn newer(path: &Path) -> [PathBuf; config::NEWER_FILE_SUFFIXES.len()] {
     config::NEWER_FILE_SUFFIXES.map(|suffix| {
         let mut newer = path.as_os_str().to_owned();
         newer.push(suffix);
@@ -96,7 +96,7 @@ mod tests {
         let path = folder.path().join("overlay.toml");
         let recorded = include_str!("../../tests/fixtures/releases/0.11.0/overlay.toml");
         let expected = config::parse_daemon(recorded).unwrap();
-        for name in ["overlay.toml", "overlay.toml.since-0.2", "overlay.toml.since-0.3"] {
+        for name in ["overlay.toml", "overlay.toml.since-0.2", "overlay.toml.since-0.3", "overlay.toml.since-0.13"] {
             let file = folder.path().join(name);
             std::fs::write(&file, recorded).unwrap();
             assert_eq!(read_daemon(&path).unwrap(), expected, "{name}");

@@ -192,7 +192,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: A prefix of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} waits for its source.
+          summary: A prefix or key of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} waits for its source.
           description: Readers can't tell which keys exist, and get 503.
       - alert: OverlayValuesLost
         expr: |

@@ -56,10 +56,23 @@ pub struct Values {
 impl Values {
     /// All prefixes that have a source: those of `sources`, and those of ConfigMaps.
     #[must_use]
-    pub fn all_sources(&self) -> Vec<TopicFilter> {
+    pub fn source_prefixes(&self) -> Vec<TopicFilter> {
         let of_config_maps = self.config_maps.iter().filter_map(|config_map| config_map.keys.as_ref());
         let unlisted = of_config_maps.filter(|prefix| !self.sources.contains(prefix));
         self.sources.iter().chain(unlisted).cloned().collect()
+    }
+
+    /// Those prefixes, and the single keys of ConfigMaps.
+    #[must_use]
+    pub fn all_sources(&self) -> Vec<TopicFilter> {
+        let mut sources = self.source_prefixes();
+        for key in self.config_maps.iter().filter_map(|config_map| config_map.key.as_ref()) {
+            // A daemon refuses a key that has two sources.
+            if !sources.iter().any(|source| source.covers(key)) {
+                sources.push(key.clone());
+            }
+        }
+        sources
     }
 }
 

@@ -11,7 +11,7 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use overlay_protocol::config::DaemonConfig;
+use overlay_protocol::config::{DaemonConfig, NEWEST_FILE_SUFFIX};
 
 use super::clients::client_secrets;
 use super::inputs::{Credentials, Inputs, TlsSecret};
@@ -162,7 +162,11 @@ fn tls_secret(node: &OverlayNode, credentials: &Credentials) -> Option<Secret> {
 
 fn config_map(inputs: &Inputs<'_>) -> Result<ConfigMap, BuildError> {
     let mut data = BTreeMap::new();
-    data.insert(names::CONFIG_FILE.to_owned(), inputs.config.to_toml().map_err(|error| toml_error(&error))?);
+    let files = inputs.config.to_files().map_err(|error| toml_error(&error))?;
+    data.insert(names::CONFIG_FILE.to_owned(), files.common);
+    if let Some(newest) = files.newest {
+        data.insert(format!("{}{NEWEST_FILE_SUFFIX}", names::CONFIG_FILE), newest);
+    }
     let is_large = names::replicas(inputs.node) > MAX_SMALL_MESH;
     for peers in inputs.peers {
         // A file with newcomers has up to twice the peers.

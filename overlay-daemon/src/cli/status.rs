@@ -172,7 +172,7 @@ fn values(stats: overlay_protocol::values::ValueStats, unix_ms: u64) -> Option<S
     let expiring = format!("some have no ttl and expire from {first_end} on: set them again, or give them a source");
     let problems = [
         (!stats.is_current, "not current"),
-        (stats.unknown_sources > 0, "a source has to fill its prefix"),
+        (stats.unknown_sources > 0, "a source has to fill its prefix or key"),
         (stats.lost_contents > 0, "some keys are lost: 'value delete-lost --dry-run' names them"),
         (stats.is_full, "some were dropped for lack of room"),
         (stats.differing_peers > 0, "a peer has other values"),

@@ -57,9 +57,7 @@ const GAUGES: [Series; 18] = [
         "Peers whose values differed in the same way at two comparisons in a row.",
         |it| it.differing_peers,
     ),
-    ("overlay_value_unknown_sources", "Prefixes with a source that are not marked as complete.", |it| {
-        it.unknown_sources
-    }),
+    ("overlay_value_unknown_sources", "Prefixes and keys that wait for their source.", |it| it.unknown_sources),
 ];
 const COUNTERS: [Series; 6] = [
     ("overlay_value_writes_total", "Keys that clients of this daemon have set or deleted.", |it| it.writes),

@@ -55,7 +55,7 @@ pub struct ConfigFiles {
 impl ConfigFiles {
     /// Every file that a reload may read.
     fn paths(&self) -> Vec<PathBuf> {
-        [[self.config.clone(), self.peers.clone()], config_file::newer(&self.config)].concat()
+        [self.config.clone(), self.peers.clone()].into_iter().chain(config_file::newer(&self.config)).collect()
     }
 }
 

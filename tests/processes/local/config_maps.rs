@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use overlay_tests::local_mesh::{Mesh, one_mesh, runtime_folder};
 use overlay_tests::objects::output;
 use overlay_tests::{profile, programs, wait};
+use rustix::process::Signal;
 
 use super::development::local;
 
@@ -39,6 +40,30 @@ fn an_edit_of_a_config_map_changes_the_files() -> Result<()> {
     let value = |words: &[&str]| output(programs::daemon()?.arg("value").args(words).arg("--socket").arg(socket));
     value(&["set", "conf/app", "by somebody else"])?;
     wait::until_true("the ConfigMap to be written again", || Ok(value(&["get", "conf/app"])?.contains("two")))
+}
+
+#[test]
+fn the_key_of_a_config_map_is_unknown_until_it_is_written_again() -> Result<()> {
+    let mesh = Mesh::start(&manifests("{a.txt: one}", "{dark: 'on'}"))?;
+    let daemon = &mesh.ready()?[0];
+    let get = |key: &str| -> Result<String> {
+        let output = programs::daemon()?.args(["value", "get", key, "--socket"]).arg(&daemon.socket).output()?;
+        Ok(format!("{:?} {}", output.status.code(), String::from_utf8_lossy(&output.stderr)))
+    };
+    wait::until_text("Some(0)", || get("conf/app"))?;
+
+    // Without its ConfigMap, the key is not written after the restart.
+    mesh.edit(&(one_mesh("mesh", profile::primary(), SPEC) + &config_map("flags", "{dark: 'off'}")))?;
+    wait::until_text("no ConfigMap settings", || Ok(mesh.operator.log()))?;
+    mesh.restart_daemon(daemon, Signal::KILL)?;
+    wait::until_text("Some(0)", || get("flags/dark"))?;
+    let answer = get("conf/app")?;
+    ensure!(answer.starts_with("Some(1)") && answer.contains("conf/app is unknown until its source"), "{answer}");
+    ensure!(get("conf/apple")?.starts_with("Some(3)"));
+    ensure!(!fs::read_to_string(daemon.file("overlay.toml"))?.contains("conf/app"), "a daemon of 0.12 refuses that");
+
+    mesh.edit(&one_mesh("mesh", profile::primary(), "replicas: 1"))?;
+    wait::until_text("Some(3)", || get("conf/app"))
 }
 
 #[test]

@@ -60,6 +60,23 @@ fn stateful_set(node: &OverlayNode) -> Value {
 }
 
 #[test]
+fn only_the_file_for_new_daemons_has_the_single_keys_of_config_maps() {
+    let files = |config_maps: &str| {
+        let values = serde_json::from_str(&format!(r#"{{"configMaps": [{config_maps}]}}"#)).unwrap();
+        build(&node(|spec| spec.values = Some(values))).unwrap().config.data.unwrap()
+    };
+    let without = files(r#"{"name": "flags", "keys": "flags/*"}"#);
+    let mut with = files(r#"{"name": "flags", "keys": "flags/*"}, {"name": "app", "key": "conf/app"}"#);
+    let newest = with.remove("overlay.toml.since-0.13").unwrap();
+    assert_eq!(with, without);
+
+    let [newest, common] =
+        [&newest, &with["overlay.toml"]].map(|text| overlay_protocol::config::parse_daemon(text).unwrap());
+    assert_eq!(newest.values.sources, ["flags/*".parse().unwrap(), "conf/app".parse().unwrap()]);
+    assert_eq!(newest.hash().unwrap(), common.hash().unwrap());
+}
+
+#[test]
 fn every_object_is_named_labelled_and_owned() {
     let o = build(&node(|_| ())).unwrap();
     let metadata = [

@@ -2,12 +2,12 @@
 //! when it restarts. Otherwise it would warn of a restart that is about to happen anyway.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use overlay_protocol::config::{DaemonConfig, parse_daemon};
+use overlay_protocol::config::{DaemonConfig, DaemonFiles, NEWEST_FILE_SUFFIX, parse_daemon};
 
 use super::plan::Daemon;
-use super::runtime_dir::{RuntimeDirError, replace_private};
+use super::runtime_dir::{RuntimeDirError, remove_if_present, replace_private};
 
 /// The state of a daemon's configuration since its last start.
 struct StartedDaemon {
@@ -35,7 +35,7 @@ impl ConfigFiles {
                 None => Some(daemon.config.clone()),
             };
             if let Some(text) = text {
-                replace_private(&daemon.config_file, &text)?;
+                write_config(&daemon.config_file, &text)?;
             }
             replace_private(&daemon.peers_file, &daemon.peers)?;
         }
@@ -45,12 +45,32 @@ impl ConfigFiles {
     /// Gives a daemon all its settings. Call it before each start.
     pub(super) fn handle_start(&mut self, daemon: &Daemon) -> Result<(), RuntimeDirError> {
         if self.0.get(&daemon.directory).is_some_and(|started| started.is_file_outdated) {
-            replace_private(&daemon.config_file, &daemon.config)?;
+            write_config(&daemon.config_file, &daemon.config)?;
         }
         if let Ok(config) = parse_daemon(&daemon.config) {
             self.0.insert(daemon.directory.clone(), StartedDaemon { config, is_file_outdated: false });
         }
         Ok(())
+    }
+}
+
+/// Writes `overlay.toml`, and beside it the file with the settings that a daemon of 0.12 would refuse.
+fn write_config(path: &Path, text: &str) -> Result<(), RuntimeDirError> {
+    // An invalid text is written as it is, so that the daemon names its fault.
+    let files = parse_daemon(text).ok().and_then(|config| config.to_files().ok());
+    let DaemonFiles { common, newest } = files.unwrap_or_else(|| DaemonFiles { common: text.to_owned(), newest: None });
+    let mut newest_path = path.as_os_str().to_owned();
+    newest_path.push(NEWEST_FILE_SUFFIX);
+    // In this order, a running daemon never reads an outdated or incomplete configuration.
+    match newest {
+        Some(newest) => {
+            replace_private(newest_path.as_ref(), &newest)?;
+            replace_private(path, &common)
+        }
+        None => {
+            replace_private(path, &common)?;
+            remove_if_present(newest_path.as_ref())
+        }
     }
 }
 

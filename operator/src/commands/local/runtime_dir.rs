@@ -350,7 +350,7 @@ fn is_daemon_of(directory: &str, node: &str) -> bool {
         || (!suffix.is_empty() && suffix.bytes().all(|b| b.is_ascii_digit()))
 }
 
-fn remove_if_present(file: &Path) -> Result<(), RuntimeDirError> {
+pub(super) fn remove_if_present(file: &Path) -> Result<(), RuntimeDirError> {
     match fs::remove_file(file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error(file, "cannot be removed")(error)),
         _ => Ok(()),

@@ -65,8 +65,8 @@ impl Report {
         let kept_for_values = count("overlay_objects_kept_for_values")?.saturating_sub(spare_objects);
         // An object is *unpaired* if it lacks its second keeper. Only a daemon that has peers counts such objects.
         let unpaired_objects = count("overlay_objects_unpaired")?;
-        // A daemon knows only which prefixes have a source. So it counts a single key that the operator writes from a
-        // ConfigMap as a value without a source. Subtract those keys from that count.
+        // A daemon counts a single key that the operator writes from a ConfigMap as a value without a source. Subtract
+        // those keys from that count.
         let values = ValueReport::parse(metrics)?.with_restored_keys(restored_keys(node));
 
         // A daemon without peers has the only copy of its objects, but the operator can restore those that hold

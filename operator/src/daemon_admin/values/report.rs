@@ -34,7 +34,7 @@ pub(crate) struct ValueReport {
     // Health.
     /// The Unix time in seconds since which the mesh has lost no write. 0 while the daemon loads its peers' values.
     pub remembers_since: u64,
-    /// Prefixes that wait for their source.
+    /// Prefixes and keys that wait for their source.
     pub unknown_sources: u64,
     /// The part of `tombstones` whose keys are unknown, because their content is lost.
     pub lost_contents: u64,
@@ -48,11 +48,11 @@ pub(crate) struct ValueReport {
     pub has_wrong_clock: bool,
 }
 
-/// The number of single keys that the operator writes from ConfigMaps. Daemons know only the sources of prefixes, and count
-/// these keys as having none.
+/// The number of single keys that the operator writes from ConfigMaps. Daemons count these keys as having no source,
+/// since they can't tell whether the ConfigMap still exists.
 pub(crate) fn restored_keys(node: &OverlayNode) -> u64 {
     let config_maps = node.status.iter().flat_map(|status| &status.config_maps);
-    let sources: Vec<_> = node.spec.values.iter().flat_map(|values| values.all_sources()).collect();
+    let sources: Vec<_> = node.spec.values.iter().flat_map(|values| values.source_prefixes()).collect();
     // The field `target` is the key or prefix to which a ConfigMap is written, and not a follower's target.
     let keys = config_maps.filter(|config_map| is_in_mesh(config_map)).map(|config_map| &config_map.target);
     keys.filter(|key| key.prefix().is_none() && !sources.iter().any(|source| source.covers(key))).count() as u64
@@ -120,7 +120,7 @@ impl ValueReport {
         Timestamp::from_second(self.default_expiry.try_into().ok()?).ok()
     }
 
-    /// Whether a new key can be refused for lack of capacity. `sources` is the number of sources in the spec.
+    /// Whether a new key can be refused for lack of capacity. `sources` is the number of prefixes with a source.
     pub(super) fn is_full(&self, sources: u64) -> bool {
         let stats = ValueStats {
             values: self.values,

@@ -34,7 +34,7 @@ pub(crate) fn troubles(
     lost_at: Option<Timestamp>,
     now: Timestamp,
 ) -> Vec<Trouble> {
-    let sources = node.spec.values.as_ref().map_or(0, |values| values.all_sources().len()) as u64;
+    let sources = node.spec.values.as_ref().map_or(0, |values| values.source_prefixes().len()) as u64;
     let loaded = || reports.iter().filter(|report| report.has_loaded());
     let recent_loss = lost_at.filter(|at| now.duration_since(*at) < LOSS_REPORTED_FOR);
     let found = [
@@ -77,7 +77,7 @@ impl Trouble {
             Self::Full => "the room for values is full, so writes are refused".to_owned(),
             Self::WrongClock => "a daemon refuses values, because its clock is far from its peers' clocks".to_owned(),
             Self::SourceUnknown => {
-                "a prefix of spec.values.sources or configMaps is unknown, so its readers get 503".to_owned()
+                "a prefix or key of spec.values.sources or configMaps is unknown, so its readers get 503".to_owned()
             }
             Self::ContentLost => {
                 "a value without a ttl was 30 days old, or a large value is lost, so its readers get 503".to_owned()

@@ -75,9 +75,10 @@ impl Node {
 
     fn troubles(&self) -> Vec<Trouble> {
         let values = self.cx.values.stats();
+        let source_prefixes = self.cx.config.value_limits().source_prefixes().count() as u64;
         let candidates = [
             (Trouble::Shedding, self.is_shedding()),
-            (Trouble::ValuesFull, values.lacks_capacity(self.cx.config.values.sources.len() as u64)),
+            (Trouble::ValuesFull, values.lacks_capacity(source_prefixes)),
             (Trouble::WrongClock, values.has_wrong_clock),
             (Trouble::NotCurrent, self.doubt().is_some() || !values.is_current),
             (Trouble::Unready, !self.observed.readiness.ready && !self.is_draining()),

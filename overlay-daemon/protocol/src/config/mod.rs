@@ -39,8 +39,19 @@ pub const FORMAT: u32 = 1;
 pub const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9500);
 
 /// Instead of its `overlay.toml`, a daemon reads the last file that has one of these after that name. Operators up to
-/// version 0.11 write them, and leave settings such as the quotas and `clients` out of `overlay.toml` itself.
-pub const NEWER_FILE_SUFFIXES: [&str; 2] = [".since-0.2", ".since-0.3"];
+/// version 0.11 write the first two, and leave settings such as the quotas and `clients` out of `overlay.toml` itself.
+pub const NEWER_FILE_SUFFIXES: [&str; 3] = [".since-0.2", ".since-0.3", NEWEST_FILE_SUFFIX];
+/// The suffix of [`DaemonFiles::newest`].
+pub const NEWEST_FILE_SUFFIX: &str = ".since-0.13";
+
+/// A daemon's configuration, in files with which a daemon of 0.12 starts too.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DaemonFiles {
+    /// `overlay.toml`, with the settings that 0.12 knows.
+    pub common: String,
+    /// The file with all settings, if there are more.
+    pub newest: Option<String>,
+}
 
 /// The size of a daemon, which sets the defaults of its limits. Both profiles behave the same (P-3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -344,13 +355,25 @@ impl DaemonConfig {
         toml::to_string(self)
     }
 
+    /// Encodes it for daemons of this version and of the one before.
+    ///
+    /// # Errors
+    /// As [`Self::to_toml`].
+    pub fn to_files(&self) -> Result<DaemonFiles, toml::ser::Error> {
+        let common = self.without_source_keys().to_toml()?;
+        let whole = self.to_toml()?;
+        let newest = (whole != common).then_some(whole);
+        Ok(DaemonFiles { common, newest })
+    }
+
     /// Identifies the configuration: the first 16 hexadecimal digits of the BLAKE3 digest of its
-    /// [encoded file](Self::to_toml). Comments and the order of keys don't matter.
+    /// [common file](DaemonFiles::common), so that daemons of both versions report the same. Comments and the order of
+    /// keys don't matter.
     ///
     /// # Errors
     /// As [`Self::to_toml`].
     pub fn hash(&self) -> Result<String, toml::ser::Error> {
-        Ok(short_hash(&self.to_toml()?))
+        Ok(short_hash(&self.without_source_keys().to_toml()?))
     }
 }
 

@@ -3,9 +3,9 @@
 use serde::Serialize;
 
 use super::{DaemonConfig, bounds};
-use crate::identity::TopicFilter;
+use crate::identity::{MAX_TOPIC_BYTES, TopicFilter};
 
-/// The most prefixes with a source.
+/// The most prefixes and keys with a source.
 pub const MAX_SOURCES: usize = 64;
 
 /// `[values]`.
@@ -19,7 +19,8 @@ pub struct Values {
     pub max_lifetime_ms: Option<u64>,
     /// How long a deletion is remembered. The default is a day.
     pub tombstone_lifetime_ms: Option<u64>,
-    /// Prefixes whose keys are unknown until a writer has marked them as complete.
+    /// Prefixes whose keys are unknown until a writer has marked them as complete, and single keys that are unknown until
+    /// they are written.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sources: Vec<TopicFilter>,
 }
@@ -36,6 +37,13 @@ pub struct ValueLimits {
     pub imposed_ttl_ms: Option<u64>,
     pub tombstone_ms: u64,
     pub sources: Vec<TopicFilter>,
+}
+
+impl ValueLimits {
+    /// The sources that are prefixes. Only these have a mark.
+    pub fn source_prefixes(&self) -> impl Iterator<Item = &TopicFilter> {
+        self.sources.iter().filter(|source| source.prefix().is_some())
+    }
 }
 
 impl Values {
@@ -55,9 +63,8 @@ impl Values {
     /// Says what is wrong with a list of sources.
     #[must_use]
     pub fn check_sources(sources: &[TopicFilter]) -> Option<String> {
-        let is_prefix = |source: &&TopicFilter| source.prefix().is_some() && source.as_str().len() <= 255;
-        if let Some(source) = sources.iter().find(|source| !is_prefix(source)) {
-            return Some(format!("\"{source}\" must be a prefix of at most 254 bytes and '*', such as \"revoked/*\""));
+        if let Some(source) = sources.iter().find(|source| source.as_str().len() > MAX_TOPIC_BYTES) {
+            return Some(format!("\"{source}\" must have at most {MAX_TOPIC_BYTES} bytes, with its '*'"));
         }
         let mut pairs = sources.iter().flat_map(|outer| sources.iter().map(move |inner| (outer, inner)));
         let (outer, inner) = pairs.find(|(outer, inner)| outer != inner && outer.covers(inner))?;
@@ -66,6 +73,13 @@ impl Values {
 }
 
 impl DaemonConfig {
+    /// The same configuration without the sources that are single keys, which a daemon of 0.12 refuses.
+    pub(super) fn without_source_keys(&self) -> Self {
+        let mut config = self.clone();
+        config.values.sources.retain(|source| source.prefix().is_some());
+        config
+    }
+
     /// The limits for values.
     #[must_use]
     pub fn value_limits(&self) -> ValueLimits {

@@ -9,6 +9,8 @@ use crate::simulator::network::Host;
 
 /// The prefix with a source in every simulated mesh.
 pub(in crate::simulator) const REVOKED: &str = "revoked/*";
+/// The single key with a source, in the meshes that declare it.
+pub(in crate::simulator) const CONFIG_KEY: &str = "conf/app";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::simulator) enum JobKind {

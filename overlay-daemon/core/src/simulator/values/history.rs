@@ -16,7 +16,7 @@ use super::allowed_losses::AllowedLosses;
 use crate::simulator::clock::UNIX_MS;
 use crate::simulator::ground_truth::GroundTruth;
 use crate::simulator::network::Host;
-use crate::simulator::value_client::job::{Event, Job, JobKind, Observation, Outcome, REVOKED};
+use crate::simulator::value_client::job::{CONFIG_KEY, Event, Job, JobKind, Observation, Outcome, REVOKED};
 
 /// The most by which a client misjudges the time of its daemon.
 const CLIENT_ERROR_MS: u64 = 25;
@@ -119,6 +119,10 @@ fn is_within(key: &str, prefix: &str) -> bool {
     key.starts_with(prefix.trim_end_matches('*'))
 }
 
+fn has_source(key: &str) -> bool {
+    is_within(key, REVOKED) || key == CONFIG_KEY
+}
+
 fn shorten(content: &[u8]) -> String {
     String::from_utf8_lossy(&content[..content.len().min(24)]).into_owned()
 }
@@ -172,7 +176,7 @@ impl History {
                 self.judge_lost_key(client, &state);
                 // For such an answer the library says that the key is unknown.
                 let is_lost = matches!(state.unknown, Some(Unknown::LostContent(_)));
-                let awaits_source = is_within(&key, REVOKED) && !state.is_synced();
+                let awaits_source = has_source(&key) && !state.is_synced();
                 let is_unknown = content.is_none() && (is_lost || awaits_source);
                 if !is_unknown {
                     self.judge_content(Reading { reader: client, state: &state, asked_at }, &key, content.as_deref());
@@ -279,7 +283,7 @@ impl History {
         let is_unremembered = |write: &RecordedWrite| {
             write.listed.get(key).is_some_and(is_held) && !self.claims_to_remember(state, write)
         };
-        !is_within(key, REVOKED) && self.possible_writes(key).any(is_unremembered)
+        !has_source(key) && self.possible_writes(key).any(is_unremembered)
     }
 
     /// Checks that a fault explains the time since which the mesh says that it remembers.
@@ -337,7 +341,7 @@ impl History {
         };
         // After the lifetime of amnesia, a key is unknown for as long again. Under a source, it never becomes absent.
         let absent_after_ms = self.mesh.max_lifetime_ms.or(self.mesh.amnesia_ms.map(|ms| 2 * ms));
-        let imposed_ms = if is_within(key, REVOKED) { None } else { absent_after_ms };
+        let imposed_ms = if has_source(key) { None } else { absent_after_ms };
         let may_have_expired = effect.lifetime_ms.or(imposed_ms).is_some_and(|ms| self.may_be_older(write, ms));
         effect.content.as_deref() == content || (content.is_none() && may_have_expired)
     }
@@ -363,7 +367,7 @@ impl History {
         if !is_due {
             return false;
         }
-        if is_within(key, REVOKED) {
+        if has_source(key) {
             return state.is_synced();
         }
         // A prefix that waits for its source excuses no key outside of it. Any other cause of `unknown` does.

@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | `allowed_losses`, `history` | the checker |
 //! | `scene` | a mesh with such clients, which the tests drive |
-//! | `cases`, `currency`, `absence`, `zones`, `freshness`, `faults`, `reads`, `order`, `replaces`, `lifetimes`, `room`, `budgets`, `resync`, `regressions` | the tests |
+//! | `cases`, `currency`, `absence`, `zones`, `freshness`, `faults`, `reads`, `order`, `replaces`, `lifetimes`, `source_key`, `room`, `budgets`, `resync`, `regressions` | the tests |
 
 mod allowed_losses;
 mod history;
@@ -21,6 +21,7 @@ mod reads;
 mod order;
 mod replaces;
 mod lifetimes;
+mod source_key;
 mod room;
 mod budgets;
 mod resync;

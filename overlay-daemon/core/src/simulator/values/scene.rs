@@ -102,7 +102,8 @@ impl Scene {
     /// Like [`Self::with_clocks`], for a prepared world whose daemons have not started yet.
     pub(super) fn in_world(mut world: World, values: Values, max_error_ms: u64) -> Self {
         for daemon in 0..world.configs.len() {
-            world.configs[daemon].values = Values { sources: vec![REVOKED.parse().unwrap()], ..values.clone() };
+            world.configs[daemon].values = values.clone();
+            world.configs[daemon].values.sources.push(REVOKED.parse().unwrap());
             let error_ms = world.random().within(0..2 * max_error_ms + 1).cast_signed() - max_error_ms.cast_signed();
             world.clock_errors.push(error_ms);
         }

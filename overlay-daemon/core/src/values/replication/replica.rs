@@ -204,13 +204,25 @@ impl Replica {
         match record {
             PeerRecord::Hello(hello) => link.handle_hello(hello),
             PeerRecord::Compare(comparison) => link.outbound.handle_comparison(comparison),
-            PeerRecord::Entries(record) => self.handle_entries(id, record, cx, now),
+            PeerRecord::Entries(record) => {
+                let unknown_before = self.unknown_source_keys(cx.limits);
+                self.handle_entries(id, record, cx, now);
+                // The entry of a source's single key is its own mark, and may be outdated for the same reason.
+                let has_caught_up = self.peers.link(id).inbound.progress().is_some_and(|peer| peer.hops == ALL_HOPS);
+                if !has_caught_up && self.unknown_source_keys(cx.limits) < unknown_before {
+                    self.catch_up.restart();
+                }
+            }
             PeerRecord::Want(want) => link.outbound.handle_want(&want),
             PeerRecord::Ack { number, availability } => {
                 link.availability = availability;
                 link.outbound.handle_ack(number, availability);
             }
         }
+    }
+
+    fn unknown_source_keys(&self, limits: &ValueLimits) -> usize {
+        self.table.count_unknown(limits.sources.iter().filter(|source| source.prefix().is_none()))
     }
 
     /// Merges a record of a peer's feed.

@@ -1,7 +1,6 @@
 //! Sums up the figures that metrics and `status` show about values.
 
 use overlay_protocol::config::ValueLimits;
-use overlay_protocol::values::model::marks::FillState;
 use overlay_protocol::values::model::stats::ValueStats;
 
 use crate::values::replication::replica::Replica;
@@ -31,8 +30,7 @@ pub(crate) fn add_tenant(total: &mut ValueStats, replica: &Replica, limits: &Val
     total.losses += replica.losses();
     let differing = replica.peers().working().filter(|link| link.outbound.has_lasting_mismatch());
     total.differing_peers += differing.count() as u64;
-    let unknown = limits.sources.iter().filter(|source| matches!(table.fill(source), FillState::Unknown { .. }));
-    total.unknown_sources += unknown.count() as u64;
+    total.unknown_sources += table.count_unknown(limits.sources.iter()) as u64;
     // A starting daemon knows how far back the mesh remembers only once its peers have sent their entries.
     if replica.is_loaded() {
         total.remembers_since_ms = total.remembers_since_ms.max(table.horizon.remembers_since_ms());

@@ -4,7 +4,6 @@
 use overlay_protocol::config::ValueLimits;
 use overlay_protocol::grant::{TARGET_PREFIX, is_target};
 use overlay_protocol::values::model::entry::{Entry, Kind, Version};
-use overlay_protocol::values::model::marks::has_source;
 use overlay_protocol::values::model::reports::is_report;
 use overlay_protocol::values::model::store::Store;
 
@@ -52,7 +51,8 @@ fn hash(entry: &Entry) -> u64 {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TableStats {
     pub(crate) values: u64,
-    /// The values that no source would write again. The operator reads this number before it stops a daemon.
+    /// The values under no prefix with a source. The operator reads this number before it stops a daemon. It subtracts
+    /// the single keys of its ConfigMaps itself, since only it knows whether it can write them again.
     pub(crate) without_source: u64,
     /// The targets among `without_source`. The operator writes them again, so it doesn't count them as a risk.
     pub(crate) targets: u64,
@@ -128,7 +128,7 @@ impl Accounting {
             }
         } else {
             direction.update_sum(&mut stats.values, 1);
-            if !has_source(entry, limits) {
+            if !is_under_source(entry, limits) {
                 direction.update_sum(&mut stats.without_source, 1);
                 direction.update_sum(&mut stats.targets, is_target(entry.key_bytes()).into());
             }
@@ -145,12 +145,13 @@ impl Accounting {
     /// Counts the values without a source again, after the sources have changed.
     pub(crate) fn handle_limits(&mut self, store: &Store, limits: &ValueLimits) {
         // No entry counts twice, because the configuration refuses sources that overlap. `matching` skips marks.
-        let under_sources = limits.sources.iter().flat_map(|source| store.matching(source));
+        let under_sources = limits.source_prefixes().flat_map(|source| store.matching(source));
         let with_source = under_sources.filter(|entry| !entry.is_tombstone() && !is_report(entry)).count() as u64;
         self.stats.without_source = self.stats.values.saturating_sub(with_source);
         // The text is a constant and a valid filter, so parsing doesn't fail.
         if let Ok(prefix) = format!("{TARGET_PREFIX}*").parse() {
-            let targets = store.matching(&prefix).filter(|entry| !entry.is_tombstone() && !has_source(entry, limits));
+            let targets =
+                store.matching(&prefix).filter(|entry| !entry.is_tombstone() && !is_under_source(entry, limits));
             self.stats.targets = targets.count() as u64;
         }
         self.default_expiries = DefaultExpiries::default();
@@ -158,6 +159,10 @@ impl Accounting {
             self.default_expiries.add(entry, limits);
         }
     }
+}
+
+fn is_under_source(entry: &Entry, limits: &ValueLimits) -> bool {
+    limits.source_prefixes().any(|prefix| entry.matches(prefix))
 }
 
 #[derive(Clone, Copy)]

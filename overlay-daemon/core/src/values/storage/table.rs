@@ -152,7 +152,12 @@ impl ValueTable {
         }
     }
 
-    /// Whether the prefix of a source is complete.
+    /// How many of these sources have yet to write their prefix or key.
+    pub(crate) fn count_unknown<'a>(&self, sources: impl Iterator<Item = &'a TopicFilter>) -> usize {
+        sources.filter(|source| matches!(self.fill(source), FillState::Unknown { .. })).count()
+    }
+
+    /// Whether the prefix or key of a source is complete.
     pub(crate) fn fill(&self, source: &TopicFilter) -> FillState {
         FillState::of(source, &self.store, self.horizon)
     }
@@ -326,7 +331,7 @@ impl ValueTable {
     /// Ends the mark of each source whose prefix contains this entry, so that the prefix is no longer complete. A mark
     /// from after `until_ms` stays.
     fn end_marks(&mut self, entry: &Entry, until_ms: u64, cause: Unfilled, cx: TableContext<'_>) {
-        for source in cx.limits.sources.iter().filter(|source| entry.matches(source)) {
+        for source in cx.limits.source_prefixes().filter(|source| entry.matches(source)) {
             let Some(mark) = self.store.get(source.as_str().as_bytes()) else { continue };
             if !mark.is_tombstone() && mark.version().unix_ms() <= until_ms {
                 self.insert(mark.forgotten(cx.now_ms, cause.remark()), cx);

@@ -198,7 +198,7 @@ impl StagedWrite {
     /// A mark for each source of which this write has all keys.
     fn marks(&self, clocks: WriteClocks, stamping: Stamping, cx: TableContext<'_>) -> Vec<Entry> {
         let version = Version { clock: clocks.order, ..stamping.first };
-        let drafts = cx.limits.sources.iter().filter(|source| self.completes(source)).filter_map(marks::draft);
+        let drafts = cx.limits.source_prefixes().filter(|source| self.completes(source)).filter_map(marks::draft);
         drafts.map(|draft| draft.written(version, stamping.start_ms, stamping.max_ttl_ms)).collect()
     }
 

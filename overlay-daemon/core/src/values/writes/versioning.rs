@@ -302,7 +302,7 @@ impl Versioning<'_> {
     /// The first clock above all entries, marks and replaces that share a key with the prefix.
     fn lowest_for_prefix(self, prefix: &TopicFilter) -> u64 {
         let entries = self.table.store().matching(prefix);
-        let sources = self.cx.limits.sources.iter().filter(|source| overlap(prefix, source));
+        let sources = self.cx.limits.source_prefixes().filter(|source| overlap(prefix, source));
         let marks = sources.filter_map(|source| self.table.store().get(source.as_str().as_bytes()));
         let of_entries = entries.chain(marks).map(|entry| entry.version().clock).max().unwrap_or(0);
         let of_replaces = self.table.notes().overlapping(prefix).map(PrefixClocks::last_clock).max().unwrap_or(0);

@@ -119,7 +119,7 @@ impl Writer {
     ) -> Result<Self, Rejection> {
         let WriteStart { id, scope, needs_receipt } = start;
         if let Scope::Complete(prefix) = &scope
-            && !cx.limits.sources.contains(prefix)
+            && !cx.limits.source_prefixes().any(|source| source == prefix)
         {
             return Err(NO_SOURCE);
         }

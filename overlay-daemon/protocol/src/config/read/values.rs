@@ -16,7 +16,7 @@ pub(super) fn values(mut t: TomlTable<'_, '_>, overlay: Option<&Overlay>, e: &mu
         t.error("max_lifetime_ms", format!("must be at most {} (30 days) with overlay.amnesia", Values::AMNESIA_MS), e);
     }
     let tombstone_lifetime_ms = t.optional_integer("tombstone_lifetime_ms", bounds::TOMBSTONE_MS.range(), e);
-    let source = |value: &_| table::parse(value, "a prefix that ends with '*'");
+    let source = |value: &_| table::parse(value, "a prefix that ends with '*', or a key");
     let sources = t.list("sources", 0..=MAX_SOURCES, Vec::new(), source, e);
     if let Some(problem) = sources.as_deref().and_then(Values::check_sources) {
         t.error("sources", problem, e);

@@ -317,8 +317,8 @@ impl Mirror {
         }
         self.session.selection.handle_update(&update);
         if let Some(standing) = update.standing {
-            // Besides the prefixes that have a source, a standing lists keys whose content is lost.
-            // `with_sources` keeps all prefixes and drops those keys, since the mirror finds them among its entries.
+            // Besides the sources, a standing lists keys whose content is lost.
+            // `with_sources` keeps all sources and drops those keys, since the mirror finds them among its entries.
             self.session.standing = Some(standing.with_sources(|_| true));
             self.entries.review_soon();
         }

@@ -12,6 +12,9 @@
 //! | a later mark | complete |
 //!
 //! An unknown prefix waits for its source to fill it again.
+//!
+//! A source may also have a single key, as the operator has for a ConfigMap. Such a key needs no mark, since its own
+//! entry says whether it was written after the last loss.
 
 use crate::config::ValueLimits;
 use crate::identity::TopicFilter;
@@ -95,10 +98,28 @@ pub enum FillState {
 }
 
 impl FillState {
-    /// The state of the prefix `source`, by the table at the top of this file.
+    /// The state of the prefix or key `source`.
     pub fn of(source: &TopicFilter, store: &Store, horizon: Horizon) -> Self {
+        let entry = store.get(source.as_str().as_bytes());
+        if source.prefix().is_some() { Self::of_prefix(entry, horizon) } else { Self::of_key(entry, horizon) }
+    }
+
+    fn of_key(entry: Option<&Entry>, horizon: Horizon) -> Self {
+        let unknown = |cause| Self::Unknown { since_ms: horizon.lost_ms, cause };
+        match entry {
+            None => unknown(Unfilled::NeverFilled),
+            Some(entry) if entry.is_lost_content() => unknown(Unfilled::LostContent),
+            Some(entry) if entry.kind() == Kind::Forgotten => unknown(Unfilled::Lifetime),
+            // Unlike a replace, the write of a key may arrive with a version from before the mesh began.
+            Some(entry) if entry.version().unix_ms() <= horizon.remembers_since_ms() => unknown(Unfilled::LostWrites),
+            Some(entry) => Self::Complete { since_ms: entry.version().unix_ms() },
+        }
+    }
+
+    /// Follows the table at the top of this file.
+    fn of_prefix(mark: Option<&Entry>, horizon: Horizon) -> Self {
         let last_loss_ms = horizon.lost_ms;
-        match store.get(source.as_str().as_bytes()) {
+        match mark {
             None => Self::Unknown { since_ms: last_loss_ms, cause: Unfilled::NeverFilled },
             Some(tombstone) if tombstone.is_tombstone() => {
                 let ended_ms = tombstone.stamp().at_ms;
@@ -121,7 +142,7 @@ impl FillState {
     }
 }
 
-/// Whether an entry is under a prefix with a source.
+/// Whether an entry's key has a source.
 pub fn has_source(entry: &Entry, limits: &ValueLimits) -> bool {
     limits.sources.iter().any(|source| entry.matches(source))
 }

@@ -15,7 +15,7 @@ pub struct ValueStats {
     pub values: u64,
     /// Keys that were deleted or have expired, and still count against the limits.
     pub tombstones: u64,
-    /// The part of `values` that no source would write again.
+    /// The part of `values` that is under no prefix with a source.
     pub without_source: u64,
     /// The part of `without_source` in which the operator tells followers which version to use.
     pub targets: u64,
@@ -52,7 +52,7 @@ pub struct ValueStats {
     pub remembers_since_ms: u64,
     /// Peers whose entries differed from this daemon's in the same way at two periodic comparisons in a row.
     pub differing_peers: u64,
-    /// Prefixes that wait for their source to write all keys and to mark the prefix as complete.
+    /// Prefixes and single keys that wait for their source.
     pub unknown_sources: u64,
     /// Whether the daemon has all writes that were accepted more than 10 s ago.
     pub is_current: bool,
@@ -73,7 +73,7 @@ impl ValueStats {
         self.default_expiry_ms > 0 && self.default_expiry_ms.saturating_sub(now_ms) <= EXPIRY_NOTICE_MS
     }
 
-    /// Whether a new key can be refused for lack of capacity. `sources` is the number of configured sources.
+    /// Whether a new key can be refused for lack of capacity. `sources` is the number of prefixes with a source.
     #[must_use]
     pub fn lacks_capacity(&self, sources: u64) -> bool {
         /// The memory that the largest inline value takes, with its key and content type.

@@ -9,6 +9,8 @@
 //! - Up to `purged_ms`, tombstones may have been purged, so that a deletion leaves no trace. The deletion of a newer
 //!   entry would still have its tombstone.
 
+use std::fmt;
+
 use bytes::{Buf, BufMut};
 
 use crate::counts::Cause;
@@ -30,13 +32,13 @@ pub enum ClientVersion {
     Named,
 }
 
-/// Whether a prefix with a source is complete.
+/// Whether a prefix or key with a source is complete.
 ///
-/// A key whose content is lost is sent in this form too, as a source that has not filled that one key. Clients that
-/// name no version then take it for unknown without knowing about lost contents.
+/// A key whose content is lost is sent in this form too, as a source that has not filled that one key, and has no
+/// cause. Clients that name no version then take it for unknown without knowing about lost contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceState {
-    /// The source's prefix, or the single key whose content is lost.
+    /// The source's prefix or key, or the key whose content is lost.
     keys: TopicFilter,
     /// When it was last marked as complete. None while it is unknown.
     filled_ms: Option<u64>,
@@ -57,6 +59,14 @@ impl SourceState {
     fn of_lost_content(key: TopicFilter) -> Self {
         Self { keys: key, filled_ms: None, cause: None }
     }
+
+    /// The key, if this stands for a lost content and not for a source.
+    fn lost_key(&self) -> Option<Topic> {
+        if self.filled_ms.is_some() || self.cause.is_some() {
+            return None;
+        }
+        self.keys.topic()
+    }
 }
 
 /// How far a daemon's values can be trusted.
@@ -76,8 +86,8 @@ pub struct Standing {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Unknown {
-    /// This prefix has a source, which has not filled it since the mesh lost its memory.
-    #[error("the keys {0} are unknown until their source fills them and marks them as complete")]
+    /// This prefix or key has a source, which has not filled it since the mesh lost its memory.
+    #[error(fmt = describe_unfilled)]
     Unfilled(TopicFilter),
     /// The daemon has dropped values.
     #[error("the daemon has more values than it can hold: raise values.memory and values.maxKeys")]
@@ -91,6 +101,13 @@ pub enum Unknown {
     LostContent(Topic),
 }
 
+fn describe_unfilled(keys: &TopicFilter, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    match keys.prefix() {
+        Some(_) => write!(f, "the keys {keys} are unknown until their source fills them and marks them as complete"),
+        None => write!(f, "the key {keys} is unknown until its source writes it"),
+    }
+}
+
 impl Standing {
     /// Why the client may lack keys although the daemon is current.
     #[must_use]
@@ -98,11 +115,10 @@ impl Standing {
         if self.is_full {
             return Some(Unknown::Full);
         }
-        let keys = &self.first_unfilled()?.keys;
-        // A real source always has a prefix. So a single key stands for lost content: see `SourceState`.
-        match keys.topic() {
+        let source = self.first_unfilled()?;
+        match source.lost_key() {
             Some(key) => Some(Unknown::LostContent(key)),
-            None => Some(Unknown::Unfilled(keys.clone())),
+            None => Some(Unknown::Unfilled(source.keys.clone())),
         }
     }
 
@@ -120,19 +136,19 @@ impl Standing {
     }
 
     /// The real sources, without the keys whose content is lost.
-    fn prefixes(&self) -> impl Iterator<Item = &SourceState> {
-        self.sources.iter().filter(|source| source.keys.prefix().is_some())
+    fn real_sources(&self) -> impl Iterator<Item = &SourceState> {
+        self.sources.iter().filter(|source| source.lost_key().is_none())
     }
 
     /// Whether any of the client's keys has a source.
     #[must_use]
     pub fn has_source(&self) -> bool {
-        self.prefixes().next().is_some()
+        self.real_sources().next().is_some()
     }
 
     /// The source of an entry's key, if it has one.
     pub(crate) fn source_of(&self, entry: &Entry) -> Option<&SourceState> {
-        self.prefixes().find(|source| entry.matches(&source.keys))
+        self.real_sources().find(|source| entry.matches(&source.keys))
     }
 
     /// The part that concerns a client that asks for these keys. `lost` has the keys whose content is lost.
@@ -152,10 +168,10 @@ impl Standing {
         Self { sources, ..*self }
     }
 
-    /// A copy that has only the wanted prefixes, and none of the keys whose content is lost. This is the form for a
+    /// A copy that has only the wanted sources, and none of the keys whose content is lost. This is the form for a
     /// client that mirrors its keys, because such a client finds the lost ones among its own entries.
     pub fn with_sources(&self, is_wanted: impl Fn(&TopicFilter) -> bool) -> Self {
-        let sources = self.prefixes().filter(|source| is_wanted(&source.keys)).cloned().collect();
+        let sources = self.real_sources().filter(|source| is_wanted(&source.keys)).cloned().collect();
         Self { sources, ..*self }
     }
 

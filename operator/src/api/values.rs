@@ -28,9 +28,9 @@ pub struct Values {
     pub max_keys: Option<u32>,
     /// The maximum lifetime of a value in the key-value store. A value also gets this lifetime if its writer gives
     /// none. With amnesia (daemons keep everything in memory), it is at most 720h, which is also the default. Without
-    /// amnesia, there is no limit by default. Unless this field is set, the condition ValuesReady warns seven days
-    /// before a value without a source ends in this way. Range: 10s to 87600h. A change applies to later writes, without
-    /// a restart.
+    /// amnesia, there is no limit by default. Unless this field is set, a key without a source whose value ends in this
+    /// way is unknown instead of absent, and the condition ValuesReady warns seven days before. Range: 10s to 87600h. A
+    /// change of the lifetime applies to later writes, without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "within::<{ bounds::VALUE_LIFETIME_MS.min }, { bounds::VALUE_LIFETIME_MS.max }>")]
     pub max_lifetime: Option<Duration>,

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use overlay_protocol::config::ValueLimits;
 use overlay_protocol::grant::is_target;
-use overlay_protocol::values::model::entry::{Entry, NEVER, Stamp, Version};
+use overlay_protocol::values::model::entry::{Entry, Stamp, Version};
 use overlay_protocol::values::model::marks::has_source;
 use overlay_protocol::values::model::reports::is_report;
 
@@ -53,15 +53,11 @@ fn last_hour_ms(entry: &Entry, limits: &ValueLimits) -> Option<u64> {
 /// Until when the key is unknown once this value has ended. None unless it is a value that only amnesia ends.
 pub(super) fn unknown_until_ms(entry: &Entry, limits: &ValueLimits) -> Option<u64> {
     let imposed_ttl_ms = limits.imposed_ttl_ms?;
-    let Stamp { version, at_ms: ends_ms } = entry.stamp();
-    if !entry.has_default_lifetime() || ends_ms == NEVER || entry.is_mark() {
+    if !entry.may_have_imposed_lifetime(imposed_ttl_ms) || entry.is_mark() {
         return None;
     }
-    // A much shorter lifetime comes from a `maxLifetime` that was set when the value was written. The comparison is
-    // loose, because a version may be ahead of the time at which its lifetime began.
-    let was_chosen = ends_ms.saturating_sub(version.unix_ms()) < imposed_ttl_ms / 2;
     let is_written_again = has_source(entry, limits) || is_report(entry) || is_target(entry.key_bytes());
-    (!was_chosen && !is_written_again).then(|| ends_ms.saturating_add(imposed_ttl_ms))
+    (!is_written_again).then(|| entry.stamp().at_ms.saturating_add(imposed_ttl_ms))
 }
 
 /// The tombstone that makes the key unknown. None unless the entry is a value that only amnesia ends.
@@ -78,7 +74,7 @@ pub(super) fn lost_tombstone(entry: &Entry, limits: &ValueLimits) -> Option<Entr
 #[cfg(test)]
 mod tests {
     use overlay_protocol::config::Values;
-    use overlay_protocol::values::model::entry::Kind;
+    use overlay_protocol::values::model::entry::{Kind, NEVER};
 
     use super::super::capacity::Usage;
     use super::super::table::{Merged, TableContext, ValueTable};

@@ -357,6 +357,15 @@ impl Entry {
         self.0[KIND_INDEX] & DEFAULT_LIFETIME != 0
     }
 
+    /// Whether it may have the lifetime that amnesia imposes, which is `imposed_ttl_ms`.
+    ///
+    /// A much shorter default comes from a `values.maxLifetime` that somebody has chosen. The comparison is loose, because a
+    /// version may be ahead of the time at which its lifetime began.
+    pub fn may_have_imposed_lifetime(&self, imposed_ttl_ms: u64) -> bool {
+        let Stamp { version, at_ms } = self.stamp();
+        self.has_default_lifetime() && at_ms != NEVER && at_ms.saturating_sub(version.unix_ms()) >= imposed_ttl_ms / 2
+    }
+
     /// Whether its key is a prefix. In a daemon's table, such an entry is a mark or a mark's tombstone. In an update
     /// for a client, it is a cutoff.
     pub fn is_mark(&self) -> bool {

@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 
 use super::Mirror;
+use crate::config::Values;
 use crate::identity::TopicFilter;
 use crate::time::{Millis, Time};
 use crate::values::cache::interests::{Interest, LoadState, MAX_WATCHED_KEYS, ReadError, ReaderId};
@@ -16,7 +17,7 @@ use crate::values::cache::state::{Answer, Change, State};
 use crate::values::model::cursor::StoreCursor;
 use crate::values::model::entry::{Entry, Kind};
 use crate::values::model::store::Store;
-use crate::values::records::standing::ClientVersion;
+use crate::values::records::standing::{ClientVersion, Unknown};
 
 /// A watch's place in a mirror. The mirror holds its keys until [`Mirror::close`].
 #[derive(Debug)]
@@ -43,6 +44,14 @@ impl Reader {
     #[must_use]
     pub fn keys(&self) -> &[TopicFilter] {
         &self.keys
+    }
+}
+
+/// Accounts for a value that an answer leaves out, because it has expired while no daemon is in reach. If amnesia may have
+/// ended it, its key is unknown.
+fn handle_expired(value: &Entry, state: &mut State) {
+    if state.unknown.is_none() && value.may_have_imposed_lifetime(Values::AMNESIA_MS) {
+        state.unknown = value.key().parse().ok().map(Unknown::LostContent);
     }
 }
 
@@ -139,6 +148,8 @@ impl Mirror {
             // The value has expired by this machine's clock, which may be wrong. So a daemon is asked, as long as there
             // is one.
             return None;
+        } else {
+            handle_expired(entry, &mut answer.state);
         }
         Some(answer)
     }
@@ -151,7 +162,12 @@ impl Mirror {
             // A connected daemon decides about expiry, and sends a tombstone. This machine's clock, which may be wrong,
             // decides only while there is no daemon.
             let has_expired = self.is_disconnected() && entry.has_expired(time.unix_ms);
-            if !entry.is_tombstone() && !has_expired && !self.entries.is_hidden(entry) {
+            if entry.is_tombstone() || self.entries.is_hidden(entry) {
+                return true;
+            }
+            if has_expired {
+                handle_expired(entry, &mut answer.state);
+            } else {
                 answer.values.push(entry.clone());
             }
             true

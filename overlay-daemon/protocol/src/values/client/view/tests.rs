@@ -167,6 +167,28 @@ fn a_lost_key_stays_unknown_at_daemons_that_have_not_heard_of_the_loss() {
 }
 
 #[test]
+fn a_value_that_amnesia_ends_during_an_outage_is_unknown() {
+    let key: Topic = "a".parse().unwrap();
+    let amnesia_ms = crate::config::Values::AMNESIA_MS;
+    for (ttl_ms, max_ttl_ms, is_unknown) in
+        [(None, amnesia_ms, true), (Some(amnesia_ms), amnesia_ms, false), (None, 60_000, false)]
+    {
+        let draft = Entry::new(Kind::Bytes, "a", "", b"1", ttl_ms).unwrap();
+        let mut view = View::default();
+        let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+        load(&mut view, id, &["a"], &[draft.written(value("a", 2_000).version(), 2_000, max_ttl_ms)]);
+        view.mirror(id).unwrap().handle_disconnected(TIME);
+
+        let later = Time { now: TIME.now.after(SILENCE_MS), unix_ms: TIME.unix_ms + amnesia_ms };
+        let listed = view.mirror(id).unwrap().list(&filters(&["a"]), later);
+        for answer in [view.get(id, &key, later).unwrap(), listed.unwrap()] {
+            assert_eq!(answer.values, []);
+            assert_eq!(answer.state.unknown.is_some(), is_unknown, "{ttl_ms:?} {max_ttl_ms}");
+        }
+    }
+}
+
+#[test]
 fn a_frame_after_a_long_silence_does_not_end_the_doubt() {
     let mut view = View::default();
     let id = add_accepted_mirror(&mut view, &["*"], DAEMON);

@@ -177,7 +177,10 @@ impl History {
                 // For such an answer the library says that the key is unknown.
                 let is_lost = matches!(state.unknown, Some(Unknown::LostContent(_)));
                 let awaits_source = has_source(&key) && !state.is_synced();
-                let is_unknown = content.is_none() && (is_lost || awaits_source);
+                // A client that is not current may end a value by its own clock. It then says "unknown" if the lifetime
+                // looks like the real 30 days, which a shortened one does not. The tests of `View` cover that.
+                let ends_at_client = state.doubt.is_some() && self.may_have_reached_amnesia(&key);
+                let is_unknown = content.is_none() && (is_lost || awaits_source || ends_at_client);
                 if !is_unknown {
                     self.judge_content(Reading { reader: client, state: &state, asked_at }, &key, content.as_deref());
                 }
@@ -300,13 +303,18 @@ impl History {
     /// Checks that a key whose content is said to be lost has had a large value, or one that amnesia has ended.
     fn judge_lost_key(&self, host: Host, state: &State) {
         let Some(Unknown::LostContent(key)) = &state.unknown else { return };
-        let may_be_lost = |write: &RecordedWrite| {
-            let Some(effect) = write.listed.get(key.as_str()) else { return false };
-            let is_endless = effect.content.is_some() && effect.lifetime_ms.is_none();
-            effect.is_large || (is_endless && self.mesh.amnesia_ms.is_some_and(|ms| self.may_be_older(write, ms)))
-        };
-        let is_explained = self.possible_writes(key.as_str()).any(may_be_lost);
+        let key = key.as_str();
+        let is_large = |write: &RecordedWrite| write.listed.get(key).is_some_and(|effect| effect.is_large);
+        let is_explained = self.possible_writes(key).any(is_large) || self.may_have_reached_amnesia(key);
         assert!(is_explained, "{}: client {host} is told that {key} is lost, and no write explains that", self.now);
+    }
+
+    /// Whether a key has had a value without a `ttl` that is old enough for amnesia to end it.
+    fn may_have_reached_amnesia(&self, key: &str) -> bool {
+        let Some(amnesia_ms) = self.mesh.amnesia_ms else { return false };
+        let is_endless = |effect: &KeyEffect| effect.content.is_some() && effect.lifetime_ms.is_none();
+        self.possible_writes(key)
+            .any(|write| write.listed.get(key).is_some_and(is_endless) && self.may_be_older(write, amnesia_ms))
     }
 
     /// Whether some clock may say that a write is at least this old.

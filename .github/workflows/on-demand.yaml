@@ -16,7 +16,7 @@ jobs:
       tiers: ${{ steps.list.outputs.tiers }}
       soaks: ${{ steps.list.outputs.soaks }}
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - id: list
         shell: bash
         run: |
@@ -42,7 +42,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 150
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           # The tiers upgrades and library build the previous release.
           fetch-depth: 0
@@ -63,7 +63,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 75
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - uses: ./.github/actions/tests
         with:
           command: tests/run ${{ matrix.arguments }}

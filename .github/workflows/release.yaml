@@ -20,7 +20,7 @@ jobs:
       version: ${{ steps.version.outputs.version }}
       registry: ${{ steps.version.outputs.registry }}
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - id: version
         env:
           TAG: ${{ github.ref_type == 'tag' && github.ref_name || '' }}
@@ -40,7 +40,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           # The tier library builds the previous release.
           fetch-depth: 0
@@ -63,7 +63,7 @@ jobs:
       REGISTRY: ${{ needs.version.outputs.registry }}
       ARCH: ${{ matrix.arch }}
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - uses: anchore/sbom-action/download-syft@v0
@@ -88,12 +88,12 @@ jobs:
         run: |
           PATH=$PWD/target/overlay-daemon/usr/bin:$PWD/target/overlay-operator/usr/bin:$PATH
           overlay-operator local deploy/examples/mesh.yaml --exit-when-ready --quiet
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@v7
         with:
           name: programs-${{ matrix.arch }}
           path: target/dist
           if-no-files-found: error
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@v7
         with:
           name: images-${{ matrix.arch }}
           path: target/images-${{ matrix.arch }}.tar
@@ -106,17 +106,17 @@ jobs:
     env:
       REGISTRY: ${{ needs.version.outputs.registry }}
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - uses: azure/setup-helm@v5
         with:
           version: v4.3.3
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.15"
-      - uses: actions/setup-node@v6
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@v8
         with:
           pattern: programs-*
           path: target/dist
@@ -126,7 +126,7 @@ jobs:
           deploy/package chart target/dist "$REGISTRY"
           deploy/package libraries target/dist
           deploy/package checksums target/dist
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@v7
         with:
           name: release
           path: target/dist
@@ -148,16 +148,16 @@ jobs:
       REGISTRY: ${{ needs.version.outputs.registry }}
       GH_TOKEN: ${{ github.token }}
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - uses: azure/setup-helm@v5
         with:
           version: v4.3.3
-      - uses: sigstore/cosign-installer@v4.1.2
-      - uses: actions/download-artifact@v7
+      - uses: sigstore/cosign-installer@v4.1.4
+      - uses: actions/download-artifact@v8
         with:
           name: release
           path: target/dist
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@v8
         with:
           pattern: images-*
           path: target

@@ -20,10 +20,10 @@ runs:
       with:
         go-version-file: tests/tools/kubernetes/go.mod
         cache: false
-    - uses: actions/setup-python@v6
+    - uses: actions/setup-python@v7
       with:
         python-version: "3.15"
-    - uses: actions/setup-node@v6
+    - uses: actions/setup-node@v7
       with:
         node-version: 26
     # The builds take more than the 14 GB that a runner is sure to have.
@@ -31,7 +31,7 @@ runs:
       shell: bash
       run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet /usr/share/swift /usr/local/.ghcup /opt/hostedtoolcache/CodeQL
     - id: restored
-      uses: actions/cache/restore@v5
+      uses: actions/cache/restore@v6
       with:
         path: |
           ~/.cache/overlay-tests/programs
@@ -58,7 +58,7 @@ runs:
         sudo mkdir -p ~/.cache/overlay-tests/programs ~/.cargo/registry target
         sudo chown -R "$(id -u):$(id -g)" ~/.cache/overlay-tests/programs ~/.cargo/registry target
     - if: ${{ !cancelled() && steps.readable.outcome == 'success' }}
-      uses: actions/cache/save@v5
+      uses: actions/cache/save@v6
       with:
         path: |
           ~/.cache/overlay-tests/programs

@@ -5244,7 +5244,13 @@ spec:
                           description: "Gives each change of the ConfigMap to a few running pods (the canaries) first, and rolls the change back if they refuse it, crash or turn unready. It works only with the field key, and not with keys. Start with {newTemplates: Latest}."
                           properties:
                             newTemplates:
-                              description: "The version of the ConfigMap with which the pods of a new pod template start, as after a release or `kubectl rollout restart`. With Latest, they start with what the ConfigMap holds now, as with a plain volume, so a release may change the image and the configuration together. With Stable, every new pod starts with the last version that was rolled out successfully. Default: Stable."
+                              description: >-
+                                The version of the ConfigMap with which the pods of a new pod template start,
+                                as after a release or `kubectl rollout restart`. With Latest, they start with what
+                                the ConfigMap holds now, as with a plain volume, so a release may change the
+                                image and the configuration together. With Stable, every new pod starts with the
+                                last version that was rolled out successfully. A new rollout must set this field. A
+                                stored one that lacks it keeps Stable.
                               enum:
                               - Stable
                               - Latest
@@ -5349,6 +5355,10 @@ spec:
                 - fieldPath: .configMaps
                   message: must have at most 64 entries together with sources
                   rule: "!has(self.configMaps) || !has(self.sources) || size(self.configMaps) + size(self.sources) <= 64"
+                - fieldPath: .configMaps
+                  message: "must set rollout.newTemplates in each new rollout: choose Latest to start the pods of a release with the changed ConfigMap, as a plain volume does, or Stable to start them with the last version that was rolled out successfully, even if their image needs the change"
+                  optionalOldSelf: true
+                  rule: "!has(self.configMaps) || self.configMaps.all(c, !has(c.key) || !has(c.rollout) || has(c.rollout.newTemplates) || [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31].exists(i, oldSelf.?configMaps[?i].?key.orValue('') == c.key && oldSelf.?configMaps[?i].?rollout.hasValue() && !oldSelf.?configMaps[?i].?rollout.?newTemplates.hasValue()))"
             type: object
             x-kubernetes-validations:
             - fieldPath: .amnesia
@@ -6049,6 +6059,12 @@ spec:
                     description: The sidecar, which becomes the first of the pod's init containers.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
+                  derivesPodLimits:
+                    description: >-
+                      Whether the cluster derives pod-level limits from those of a pod's containers,
+                      as Kubernetes does since 1.37. The admission policy then gives a pod the limits
+                      that it would get without the sidecar.
+                    type: boolean
                   env:
                     description: Added to the environment of every other container.
                     items:
@@ -6898,10 +6914,15 @@ spec:
     # The resources that decide a pod's class, each with the sidecar's limit if it needs one and has none.
     - name: defaultLimits
       expression: "{'cpu': '200m', 'memory': '128Mi'}"
+    # Pod-level limits of swap or of processes don't count.
+    - name: hasPodLevelResources
+      expression: >-
+        ['requests', 'limits'].exists(kind,
+          object.spec.?resources[?kind].orValue({}).exists(r, r in variables.defaultLimits || r.startsWith('hugepages-')))
     # The sidecar adds nothing to pod-level resources, nor to a BestEffort pod unless its resources were chosen.
     - name: isNeutral
       expression: >-
-        ['requests', 'limits'].exists(kind, size(object.spec.?resources[?kind].orValue({})) > 0) ||
+        variables.hasPodLevelResources ||
         !variables.files.exists(f, f.?hasChosenResources.orValue(false)) &&
         ['requests', 'limits'].all(kind, variables.defaultLimits.all(r,
           !params.spec.?sidecar.?resources[?kind][?r].hasValue() &&
@@ -6918,7 +6939,7 @@ spec:
           r == 'cpu' && variables.files.exists(f, has(f.sidecarResources)) && variables.isGuaranteed
           ? (size(variables.claims) > 0 ? '70m' : '100m') : limit)
     # The sidecar states whatever all other containers state, since a ResourceQuota may demand it of each. Unlike a
-    # missing amount, a zero gets no default from a LimitRange, and keeps the pod-level defaults. '' is no amount.
+    # missing amount, a zero gets no default from a LimitRange, and keeps the pod-level requests. '' is no amount.
     - name: limits
       expression: >-
         variables.asked.map(own, variables.fallbackLimits.transformMap(r, fallback,
@@ -6937,19 +6958,32 @@ spec:
       expression: >-
         (object.spec.containers + object.spec.?initContainers.orValue([]).filter(c, c.?restartPolicy.orValue('') == 'Always'))
           .map(c, int(quantity(c.?resources.?limits[?'memory'].orValue('0')).asApproximateFloat()))
-    - name: allMemory
-      expression: variables.containers.map(c, int(quantity(c.?resources.?limits[?'memory'].orValue('0')).asApproximateFloat()))
-    # The pod's limit, or the one that Kubernetes derives after admission.
+    # The pod-level limits that Kubernetes 1.37 derives without the sidecar, in thousandths.
+    - name: derivedLimits
+      expression: >-
+        variables.defaultLimits.transformMap(r, fallback,
+          variables.hasPodLevelResources && !object.spec.?resources.?limits[?r].hasValue() &&
+          variables.containers.all(c, c.?resources.?limits[?r].hasValue()),
+          [
+            int(quantity(object.spec.?resources.?requests[?r].orValue('0')).asApproximateFloat() * 1000.0 + 0.5),
+            ([(object.spec.containers + object.spec.?initContainers.orValue([]).filter(c, c.?restartPolicy.orValue('') == 'Always'))
+              .map(c, int(quantity(c.?resources.?limits[?r].orValue('0')).asApproximateFloat() * 1000.0 + 0.5)).sum()] +
+            object.spec.?initContainers.orValue([]).transformList(last, lastContainer,
+              object.spec.?initContainers.orValue([]).transformList(n, c, n == last || n < last && c.?restartPolicy.orValue('') == 'Always',
+                int(quantity(c.?resources.?limits[?r].orValue('0')).asApproximateFloat() * 1000.0 + 0.5)).sum())).max()
+          ].max())
+    # Those that the pod gets here. operator/src/commands/inject/pod_limits.rs says why.
+    - name: podLimits
+      expression: >-
+        variables.derivedLimits.transformMap(r, amount,
+          variables.sidecar.?derivesPodLimits.orValue(false) &&
+          variables.containers.all(c, quantity(c.resources.limits[r]).isGreaterThan(quantity('0'))),
+          amount % 1048576000 == 0 ? string(amount / 1048576000) + 'Mi' : amount % 1000 == 0 ? string(amount / 1000) : string(amount) + 'm')
     - name: podMemory
       expression: >-
         object.spec.?resources.?limits[?'memory'].hasValue()
         ? int(quantity(object.spec.resources.limits['memory']).asApproximateFloat())
-        : ['requests', 'limits'].all(kind, size(object.spec.?resources[?kind].orValue({})) == 0) ||
-          !variables.containers.all(c, c.?resources.?limits[?'memory'].hasValue()) ? 0
-        : (variables.allMemory + [
-            variables.containerMemory.sum(),
-            int(quantity(object.spec.?resources.?requests[?'memory'].orValue('0')).asApproximateFloat())
-          ]).max()
+        : variables.derivedLimits[?'memory'].orValue(0) / 1000
     # What the running containers and the follower's request leave of the pod's limit.
     - name: freeMemory
       expression: >-
@@ -7076,6 +7110,14 @@ spec:
             ]) + [JSONPatch{op: 'add', path: '/spec/initContainers/0/env/-', value: {
               'name': 'OVERLAY_MEMORY_LIMIT', 'value': string(variables.memoryShare)
             }}]) +
+          (size(variables.podLimits) == 0 ? [] :
+            (size(object.spec.resources.?limits.orValue({})) > 0 ? [] : [
+              JSONPatch{op: 'add', path: '/spec/resources/limits', value: {}}
+            ]) + [JSONPatch{
+              op: 'add', path: '/metadata/annotations/overlay.rustyonions.io~1derived-limits',
+              value: ['cpu', 'memory'].filter(r, r in variables.podLimits).join(',')
+            }] + variables.podLimits.transformList(r, amount,
+              JSONPatch{op: 'add', path: '/spec/resources/limits/' + r, value: amount})) +
           variables.injected.transformList(i, own, ['requests', 'limits'].map(kind,
             [JSONPatch{
               op: 'add', path: '/spec/initContainers/' + string(i) + '/resources/' + kind,
@@ -7148,6 +7190,13 @@ spec:
     - name: needsAmounts
       expression: >-
         {'cpu': '200m', 'memory': '128Mi'}.filter(r, ['min', 'maxLimitRequestRatio'].exists(rule, variables.range[?rule][?r].hasValue()))
+    # What a limit of zero becomes then. Kubernetes 1.38 refuses an init container whose limit is above the pod's.
+    - name: neededLimits
+      expression: >-
+        {'cpu': '200m', 'memory': '128Mi'}.transformMap(r, fallback,
+          quantity(object.spec.?resources.?limits[?r].orValue('0')).isGreaterThan(quantity('0')) &&
+          quantity(object.spec.resources.limits[r]).isLessThan(quantity(variables.range[?'default'][?r].orValue(fallback)))
+          ? string(object.spec.resources.limits[r]) : string(variables.range[?'default'][?r].orValue(fallback)))
     - name: stated
       expression: >-
         variables.injected.transformList(n, own, {
@@ -7158,7 +7207,7 @@ spec:
           'limits': {'cpu': '200m', 'memory': '128Mi'}.transformMap(r, fallback,
             own.?resources.?limits[?r].hasValue() && !(r in variables.unlimited[n]),
             r in variables.needsAmounts && !quantity(own.resources.limits[r]).isGreaterThan(quantity('0'))
-            ? string(variables.range[?'default'][?r].orValue(fallback)) : string(own.resources.limits[r]))
+            ? variables.neededLimits[r] : string(own.resources.limits[r]))
         })
     - name: clamped
       expression: >-
@@ -7180,6 +7229,17 @@ spec:
             quantity(request).isLessThan(quantity(variables.least[n][?r].orValue(request))) ? variables.least[n][r]
             : quantity(request).isGreaterThan(quantity(own['limits'][?r].orValue(request))) ? own['limits'][r] : request)
         })
+    # The requests of all containers in thousandths, for each resource whose pod-level limit the first policy has derived.
+    - name: podRequests
+      expression: >-
+        {'cpu': '200m', 'memory': '128Mi'}.transformMap(r, fallback,
+          r in object.metadata.?annotations[?'overlay.rustyonions.io/derived-limits'].orValue('').split(',') &&
+          object.spec.?resources.?limits[?r].hasValue(),
+          ([(object.spec.containers + object.spec.?initContainers.orValue([]).filter(c, c.?restartPolicy.orValue('') == 'Always'))
+            .map(c, int(quantity(c.?resources.?requests[?r].orValue('0')).asApproximateFloat() * 1000.0 + 0.5)).sum()] +
+          object.spec.?initContainers.orValue([]).transformList(last, lastContainer,
+            object.spec.?initContainers.orValue([]).transformList(n, c, n == last || n < last && c.?restartPolicy.orValue('') == 'Always',
+              int(quantity(c.?resources.?requests[?r].orValue('0')).asApproximateFloat() * 1000.0 + 0.5)).sum())).max())
   mutations:
     - patchType: JSONPatch
       jsonPatch:
@@ -7191,6 +7251,15 @@ spec:
               op: 'add', path: '/spec/initContainers/' + string(i) + '/resources/' + kind + '/' + r, value: amount
             })
           ).flatten())).flatten()
+    # The new requests may exceed a derived limit, which would make the pod invalid.
+    - patchType: JSONPatch
+      jsonPatch:
+        expression: >-
+          variables.podRequests.transformList(r, amount,
+            amount > int(quantity(object.spec.?resources.?limits[?r].orValue('0')).asApproximateFloat() * 1000.0 + 0.5),
+            JSONPatch{op: 'add', path: '/spec/resources/limits/' + r, value:
+              amount % 1048576000 == 0 ? string(amount / 1048576000) + 'Mi' : amount % 1000 == 0 ? string(amount / 1000) : string(amount) + 'm'
+            })
 ---
 # Tells the follower of the mounts that a webhook has added within a ConfigMap's folder after the injection. That folder is
 # read-only for the container runtime, so the follower creates the mount points, as the kubelet does in its own volumes.

@@ -59,6 +59,22 @@ impl Reach {
     }
 }
 
+/// How the servers differ from their defaults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Variant {
+    Plain,
+    /// As on OpenShift.
+    ChecksOwners,
+    Emulates(&'static str),
+}
+
+impl Variant {
+    fn emulation(self) -> Option<String> {
+        let Self::Emulates(version) = self else { return None };
+        Some(format!("--emulated-version={version}"))
+    }
+}
+
 /// A running control plane. It is stopped when dropped.
 #[derive(Debug)]
 pub struct ControlPlane {
@@ -77,27 +93,32 @@ pub struct ControlPlane {
 impl ControlPlane {
     /// Starts a control plane on loopback, in a temporary folder.
     pub fn start() -> Result<Self> {
-        Self::start_on_loopback(false)
+        Self::start_on_loopback(Variant::Plain)
     }
 
     /// The same, with an API server that lets only those change the owners of an object who may delete it.
     pub fn start_like_openshift() -> Result<Self> {
-        Self::start_on_loopback(true)
+        Self::start_on_loopback(Variant::ChecksOwners)
     }
 
-    fn start_on_loopback(checks_owners: bool) -> Result<Self> {
+    /// The same, with servers that behave as those of an earlier `version`, such as `1.36`.
+    pub fn start_emulating(version: &'static str) -> Result<Self> {
+        Self::start_on_loopback(Variant::Emulates(version))
+    }
+
+    fn start_on_loopback(variant: Variant) -> Result<Self> {
         let folder = tempfile::Builder::new().prefix("overlay-control-plane-").tempdir()?;
-        let mut plane = Self::start_with(folder.path(), Reach::Loopback, checks_owners)?;
+        let mut plane = Self::start_with(folder.path(), Reach::Loopback, variant)?;
         plane.temporary = Some(folder);
         Ok(plane)
     }
 
     /// Starts a control plane in the folder `at`, and waits until the API server and the controllers work.
     pub fn start_in(at: &Path, reach: Reach) -> Result<Self> {
-        Self::start_with(at, reach, false)
+        Self::start_with(at, reach, Variant::Plain)
     }
 
-    fn start_with(at: &Path, reach: Reach, checks_owners: bool) -> Result<Self> {
+    fn start_with(at: &Path, reach: Reach, variant: Variant) -> Result<Self> {
         let programs = Kubernetes::find(reach.parts())?;
         let [etcd_client, etcd_peer, free] = free_ports()?;
         let endpoint = reach.endpoint(free);
@@ -106,14 +127,14 @@ impl ControlPlane {
         let admin = Identity { endpoint, authority: &authority, folder: at }.client("admin", "system:masters")?;
 
         let etcd = start_etcd(&programs, at, etcd_client, etcd_peer)?;
-        let mut api_server = start_api_server(&programs, at, etcd_client, reach, endpoint.port(), checks_owners)?;
+        let mut api_server = start_api_server(&programs, at, etcd_client, reach, endpoint.port(), variant)?;
         let admin = Kubectl::new(programs.program("kubectl"), admin, at.join("kubectl-cache"));
         // The controller manager would wait for ten seconds only.
         wait::until("the API server", || {
             api_server.check()?;
             Ok(admin.get_raw("/readyz").map_or_else(|error| Poll::Pending(error.to_string()), Poll::Ready))
         })?;
-        let controllers = start_controllers(&programs, at, admin.kubeconfig())?;
+        let controllers = start_controllers(&programs, at, admin.kubeconfig(), variant)?;
         let folder = at.to_owned();
         let mut plane =
             Self { controllers, api_server, etcd, endpoint, authority, programs, admin, folder, temporary: None };
@@ -199,7 +220,7 @@ fn start_api_server(
     etcd: u16,
     reach: Reach,
     secure: u16,
-    checks_owners: bool,
+    variant: Variant,
 ) -> Result<Process> {
     let service_ranges = match reach {
         Reach::Loopback => format!("{SERVICE_RANGE},{SERVICE_RANGE_IPV6}"),
@@ -216,12 +237,13 @@ fn start_api_server(
             .arg(flag(at, "tls-cert-file", "server.crt"))
             .arg(flag(at, "tls-private-key-file", "server.key"))
             .arg(flag(at, "service-account-key-file", "service-accounts.pub"))
-            .arg(flag(at, "service-account-signing-key-file", "service-accounts.key"));
+            .arg(flag(at, "service-account-signing-key-file", "service-accounts.key"))
+            .args(variant.emulation());
+        if variant == Variant::ChecksOwners {
+            command.arg("--enable-admission-plugins=OwnerReferencesPermissionEnforcement");
+        }
         match reach {
-            Reach::Loopback => command
-                .args(["--bind-address=127.0.0.1", "--endpoint-reconciler-type=none"])
-                // As on OpenShift.
-                .args(checks_owners.then_some("--enable-admission-plugins=OwnerReferencesPermissionEnforcement")),
+            Reach::Loopback => command.args(["--bind-address=127.0.0.1", "--endpoint-reconciler-type=none"]),
             Reach::Node(address) => command
                 .args(["--bind-address=0.0.0.0", "--enable-admission-plugins=NodeRestriction"])
                 .arg(format!("--advertise-address={address}"))
@@ -233,14 +255,15 @@ fn start_api_server(
     })
 }
 
-fn start_controllers(programs: &Kubernetes, at: &Path, kubeconfig: &Path) -> Result<Process> {
+fn start_controllers(programs: &Kubernetes, at: &Path, kubeconfig: &Path, variant: Variant) -> Result<Process> {
     let program = programs.program("kube-controller-manager");
     Process::start("kube-controller-manager", &program, &at.join("kube-controller-manager.log"), |command| {
         command
             .arg(format!("--kubeconfig={}", kubeconfig.display()))
             .args(["--secure-port=0", "--leader-elect=false", "--use-service-account-credentials=true"])
             .arg(flag(at, "root-ca-file", "ca.crt"))
-            .arg(flag(at, "service-account-private-key-file", "service-accounts.key"));
+            .arg(flag(at, "service-account-private-key-file", "service-accounts.key"))
+            .args(variant.emulation());
     })
 }
 

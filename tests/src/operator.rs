@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
 use anyhow::{Context, Result, bail};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::control_plane::ControlPlane;
 use crate::http;
@@ -251,6 +251,35 @@ pub fn helm(plane: &ControlPlane, arguments: &[&str]) -> Result<String> {
 }
 
 /// A list of strings.
+/// Creates the OverlayNode `node` as an upgrade from 0.12 finds it: its rollouts need not set `newTemplates`. The CRD lacks
+/// that rule meanwhile.
+pub fn store_as_0_12(admin: &Kubectl, namespace: &str, node: &Value) -> Result<()> {
+    const CRD: &str = "crd/overlaynodes.overlay.rustyonions.io";
+    const RULES: &str =
+        "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/values/x-kubernetes-validations";
+    let crd: Value = serde_json::from_str(&admin.run(&["get", CRD, "-o", "json"])?)?;
+    let rules = crd.pointer(RULES).and_then(Value::as_array).context("spec.values has no rules")?;
+    let set_rules = |rules: &[Value]| {
+        let patch = json!([{ "op": "replace", "path": RULES, "value": rules }]);
+        admin.run(&["patch", CRD, "--type=json", "-p", &patch.to_string()])
+    };
+    let create = |dry_run: &str| {
+        admin.try_run(&["create", "--save-config", "-n", namespace, dry_run, "-f-"], Some(&node.to_string()))
+    };
+
+    let earlier: Vec<_> = rules.iter().filter(|rule| rule["optionalOldSelf"] != true).cloned().collect();
+    set_rules(&earlier)?;
+    wait::until("the OverlayNode to be stored", || {
+        let outcome = create("--dry-run=none")?;
+        Ok(if outcome.ok { Poll::Ready(()) } else { Poll::Pending(outcome.stderr) })
+    })?;
+    set_rules(rules)?;
+    // The API server validates an object before it finds that the name is taken. The oldest one never checks a new object.
+    wait::until_true("the rule to be in force again", || {
+        Ok(earlier.len() == rules.len() || create("--dry-run=server")?.stderr.contains("newTemplates"))
+    })
+}
+
 fn strings(list: &Value) -> Vec<String> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }

@@ -5203,7 +5203,13 @@ spec:
                           description: "Gives each change of the ConfigMap to a few running pods (the canaries) first, and rolls the change back if they refuse it, crash or turn unready. It works only with the field key, and not with keys. Start with {newTemplates: Latest}."
                           properties:
                             newTemplates:
-                              description: "The version of the ConfigMap with which the pods of a new pod template start, as after a release or `kubectl rollout restart`. With Latest, they start with what the ConfigMap holds now, as with a plain volume, so a release may change the image and the configuration together. With Stable, every new pod starts with the last version that was rolled out successfully. Default: Stable."
+                              description: >-
+                                The version of the ConfigMap with which the pods of a new pod template start,
+                                as after a release or `kubectl rollout restart`. With Latest, they start with what
+                                the ConfigMap holds now, as with a plain volume, so a release may change the
+                                image and the configuration together. With Stable, every new pod starts with the
+                                last version that was rolled out successfully. A new rollout must set this field. A
+                                stored one that lacks it keeps Stable.
                               enum:
                               - Stable
                               - Latest
@@ -5308,6 +5314,10 @@ spec:
                 - fieldPath: .configMaps
                   message: must have at most 64 entries together with sources
                   rule: "!has(self.configMaps) || !has(self.sources) || size(self.configMaps) + size(self.sources) <= 64"
+                - fieldPath: .configMaps
+                  message: "must set rollout.newTemplates in each new rollout: choose Latest to start the pods of a release with the changed ConfigMap, as a plain volume does, or Stable to start them with the last version that was rolled out successfully, even if their image needs the change"
+                  optionalOldSelf: true
+                  rule: "!has(self.configMaps) || self.configMaps.all(c, !has(c.key) || !has(c.rollout) || has(c.rollout.newTemplates) || [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31].exists(i, oldSelf.?configMaps[?i].?key.orValue('') == c.key && oldSelf.?configMaps[?i].?rollout.hasValue() && !oldSelf.?configMaps[?i].?rollout.?newTemplates.hasValue()))"
             type: object
             x-kubernetes-validations:
             - fieldPath: .amnesia
@@ -6008,6 +6018,12 @@ spec:
                     description: The sidecar, which becomes the first of the pod's init containers.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
+                  derivesPodLimits:
+                    description: >-
+                      Whether the cluster derives pod-level limits from those of a pod's containers,
+                      as Kubernetes does since 1.37. The admission policy then gives a pod the limits
+                      that it would get without the sidecar.
+                    type: boolean
                   env:
                     description: Added to the environment of every other container.
                     items:

@@ -21,5 +21,10 @@
 {{- if not (contains $metadata (.Files.Get $file)) }}
 {{- fail (printf "%s has no metadata" $file) }}
 {{- end }}
-{{ .Files.Get $file | replace $metadata (printf "%s  annotations:\n    helm.sh/resource-policy: keep\n" $metadata) }}
+{{- $text := .Files.Get $file -}}
+{{- /* Kubernetes 1.29 drops this field, so the CRD in the cluster would always differ from the chart's. */ -}}
+{{- if semverCompare "<1.30.0-0" .Capabilities.KubeVersion.Version }}
+{{- $text = regexReplaceAll "(?m)^ *optionalOldSelf: true\n" $text "" }}
+{{- end }}
+{{ $text | replace $metadata (printf "%s  annotations:\n    helm.sh/resource-policy: keep\n" $metadata) }}
 {{- end }}

@@ -121,10 +121,15 @@ spec:
     # The resources that decide a pod's class, each with the sidecar's limit if it needs one and has none.
     - name: defaultLimits
       expression: {{ quote $defaultLimits }}
+    # Pod-level limits of swap or of processes don't count.
+    - name: hasPodLevelResources
+      expression: >-
+        ['requests', 'limits'].exists(kind,
+          object.spec.?resources[?kind].orValue({}).exists(r, r in variables.defaultLimits || r.startsWith('hugepages-')))
     # The sidecar adds nothing to pod-level resources, nor to a BestEffort pod unless its resources were chosen.
     - name: isNeutral
       expression: >-
-        ['requests', 'limits'].exists(kind, size(object.spec.?resources[?kind].orValue({})) > 0) ||
+        variables.hasPodLevelResources ||
         !variables.files.exists(f, f.?hasChosenResources.orValue(false)) &&
         ['requests', 'limits'].all(kind, variables.defaultLimits.all(r,
           !params.spec.?sidecar.?resources[?kind][?r].hasValue() &&
@@ -141,7 +146,7 @@ spec:
           r == 'cpu' && variables.files.exists(f, has(f.sidecarResources)) && variables.isGuaranteed
           ? (size(variables.claims) > 0 ? '70m' : '100m') : limit)
     # The sidecar states whatever all other containers state, since a ResourceQuota may demand it of each. Unlike a
-    # missing amount, a zero gets no default from a LimitRange, and keeps the pod-level defaults. '' is no amount.
+    # missing amount, a zero gets no default from a LimitRange, and keeps the pod-level requests. '' is no amount.
     - name: limits
       expression: >-
         variables.asked.map(own, variables.fallbackLimits.transformMap(r, fallback,
@@ -160,19 +165,28 @@ spec:
       expression: >-
         (object.spec.containers + object.spec.?initContainers.orValue([]).filter(c, c.?restartPolicy.orValue('') == 'Always'))
           .map(c, int(quantity(c.?resources.?limits[?'memory'].orValue('0')).asApproximateFloat()))
-    - name: allMemory
-      expression: variables.containers.map(c, int(quantity(c.?resources.?limits[?'memory'].orValue('0')).asApproximateFloat()))
-    # The pod's limit, or the one that Kubernetes derives after admission.
+    # The pod-level limits that Kubernetes 1.37 derives without the sidecar, in thousandths.
+    - name: derivedLimits
+      expression: >-
+        variables.defaultLimits.transformMap(r, fallback,
+          variables.hasPodLevelResources && !object.spec.?resources.?limits[?r].hasValue() &&
+          variables.containers.all(c, c.?resources.?limits[?r].hasValue()),
+          [
+            {{ include "overlay-operator.thousandths" (list "object.spec" "requests") }},
+            {{- include "overlay-operator.aggregate" "limits" | nindent 12 }}
+          ].max())
+    # Those that the pod gets here. operator/src/commands/inject/pod_limits.rs says why.
+    - name: podLimits
+      expression: >-
+        variables.derivedLimits.transformMap(r, amount,
+          variables.sidecar.?derivesPodLimits.orValue(false) &&
+          variables.containers.all(c, quantity(c.resources.limits[r]).isGreaterThan(quantity('0'))),
+          {{ include "overlay-operator.quantity" "amount" }})
     - name: podMemory
       expression: >-
         object.spec.?resources.?limits[?'memory'].hasValue()
         ? int(quantity(object.spec.resources.limits['memory']).asApproximateFloat())
-        : ['requests', 'limits'].all(kind, size(object.spec.?resources[?kind].orValue({})) == 0) ||
-          !variables.containers.all(c, c.?resources.?limits[?'memory'].hasValue()) ? 0
-        : (variables.allMemory + [
-            variables.containerMemory.sum(),
-            int(quantity(object.spec.?resources.?requests[?'memory'].orValue('0')).asApproximateFloat())
-          ]).max()
+        : variables.derivedLimits[?'memory'].orValue(0) / 1000
     # What the running containers and the follower's request leave of the pod's limit.
     - name: freeMemory
       expression: >-
@@ -231,6 +245,14 @@ spec:
             ]) + [JSONPatch{op: 'add', path: '/spec/initContainers/0/env/-', value: {
               'name': 'OVERLAY_MEMORY_LIMIT', 'value': string(variables.memoryShare)
             }}]) +
+          (size(variables.podLimits) == 0 ? [] :
+            (size(object.spec.resources.?limits.orValue({})) > 0 ? [] : [
+              JSONPatch{op: 'add', path: '/spec/resources/limits', value: {}}
+            ]) + [JSONPatch{
+              op: 'add', path: '/metadata/annotations/overlay.rustyonions.io~1derived-limits',
+              value: ['cpu', 'memory'].filter(r, r in variables.podLimits).join(',')
+            }] + variables.podLimits.transformList(r, amount,
+              JSONPatch{op: 'add', path: '/spec/resources/limits/' + r, value: amount})) +
           variables.injected.transformList(i, own, ['requests', 'limits'].map(kind,
             [JSONPatch{
               op: 'add', path: '/spec/initContainers/' + string(i) + '/resources/' + kind,
@@ -352,6 +374,13 @@ spec:
     - name: needsAmounts
       expression: >-
         {{ $defaultLimits }}.filter(r, ['min', 'maxLimitRequestRatio'].exists(rule, variables.range[?rule][?r].hasValue()))
+    # What a limit of zero becomes then. Kubernetes 1.38 refuses an init container whose limit is above the pod's.
+    - name: neededLimits
+      expression: >-
+        {{ $defaultLimits }}.transformMap(r, fallback,
+          quantity(object.spec.?resources.?limits[?r].orValue('0')).isGreaterThan(quantity('0')) &&
+          quantity(object.spec.resources.limits[r]).isLessThan(quantity(variables.range[?'default'][?r].orValue(fallback)))
+          ? string(object.spec.resources.limits[r]) : string(variables.range[?'default'][?r].orValue(fallback)))
     - name: stated
       expression: >-
         variables.injected.transformList(n, own, {
@@ -362,7 +391,7 @@ spec:
           'limits': {{ $defaultLimits }}.transformMap(r, fallback,
             own.?resources.?limits[?r].hasValue() && !(r in variables.unlimited[n]),
             r in variables.needsAmounts && !quantity(own.resources.limits[r]).isGreaterThan(quantity('0'))
-            ? string(variables.range[?'default'][?r].orValue(fallback)) : string(own.resources.limits[r]))
+            ? variables.neededLimits[r] : string(own.resources.limits[r]))
         })
     - name: clamped
       expression: >-
@@ -384,6 +413,13 @@ spec:
             quantity(request).isLessThan(quantity(variables.least[n][?r].orValue(request))) ? variables.least[n][r]
             : quantity(request).isGreaterThan(quantity(own['limits'][?r].orValue(request))) ? own['limits'][r] : request)
         })
+    # The requests of all containers in thousandths, for each resource whose pod-level limit the first policy has derived.
+    - name: podRequests
+      expression: >-
+        {{ $defaultLimits }}.transformMap(r, fallback,
+          r in object.metadata.?annotations[?'overlay.rustyonions.io/derived-limits'].orValue('').split(',') &&
+          object.spec.?resources.?limits[?r].hasValue(),
+          {{- include "overlay-operator.aggregate" "requests" | nindent 10 }})
   mutations:
     - patchType: JSONPatch
       jsonPatch:
@@ -395,6 +431,15 @@ spec:
               op: 'add', path: '/spec/initContainers/' + string(i) + '/resources/' + kind + '/' + r, value: amount
             })
           ).flatten())).flatten()
+    # The new requests may exceed a derived limit, which would make the pod invalid.
+    - patchType: JSONPatch
+      jsonPatch:
+        expression: >-
+          variables.podRequests.transformList(r, amount,
+            amount > {{ include "overlay-operator.thousandths" (list "object.spec" "limits") }},
+            JSONPatch{op: 'add', path: '/spec/resources/limits/' + r, value:
+              {{ include "overlay-operator.quantity" "amount" }}
+            })
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingAdmissionPolicyBinding

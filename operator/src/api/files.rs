@@ -8,6 +8,8 @@ use serde_json::json;
 use super::rollout::Rollout;
 use super::size::{Size, from_one_kibibyte};
 
+/// The most items of `spec.values.configMaps`.
+pub(super) const MAX_CONFIG_MAPS: usize = 32;
 /// The default of `maxSize`, which is the most that a ConfigMap holds.
 const DEFAULT_MAX_BYTES: u64 = 1 << 20;
 
@@ -159,7 +161,7 @@ pub enum SignalName {
 /// The schema of `spec.values.configMaps`. The rules that also involve `sources` are in `values.rs`.
 pub(super) fn config_maps(generator: &mut SchemaGenerator) -> Schema {
     json_schema!({
-        "type": "array", "maxItems": 32, "items": generator.subschema_for::<ConfigMapSource>(),
+        "type": "array", "maxItems": MAX_CONFIG_MAPS, "items": generator.subschema_for::<ConfigMapSource>(),
         "x-kubernetes-validations": [
             {
                 "rule": "self.all(a, !has(a.key) || self.exists_one(b, has(b.key) && b.key == a.key))",

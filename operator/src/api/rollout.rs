@@ -35,7 +35,8 @@ pub struct Rollout {
     /// The version of the ConfigMap with which the pods of a new pod template start, as after a release or `kubectl
     /// rollout restart`. With Latest, they start with what the ConfigMap holds now, as with a plain volume, so a
     /// release may change the image and the configuration together. With Stable, every new pod starts with the last
-    /// version that was rolled out successfully. Default: Stable.
+    /// version that was rolled out successfully. A new rollout must set this field. A stored one that lacks it keeps
+    /// Stable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_templates: Option<NewTemplates>,
     /// How many canaries each step of a rollout has. Canaries are the running pods that test a new version of the
@@ -60,6 +61,13 @@ impl Eq for Rollout {}
 pub enum NewTemplates {
     Stable,
     Latest,
+}
+
+impl NewTemplates {
+    /// Explains the choice to somebody who has not made it.
+    pub const ADVICE: &str = "choose Latest to start the pods of a release with the changed ConfigMap, as a plain volume \
+                              does, or Stable to start them with the last version that was rolled out successfully, even \
+                              if their image needs the change";
 }
 
 impl Rollout {

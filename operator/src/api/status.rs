@@ -309,6 +309,10 @@ pub struct SidecarStatus {
     /// Added to the volumeMounts of every other container.
     #[schemars(schema_with = "kubernetes_objects")]
     pub volume_mounts: Vec<VolumeMount>,
+    /// Whether the cluster derives pod-level limits from those of a pod's containers, as Kubernetes does since 1.37. The
+    /// admission policy then gives a pod the limits that it would get without the sidecar.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub derives_pod_limits: bool,
     /// The entries of spec.sidecar.applications.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub applications: Vec<ApplicationStatus>,

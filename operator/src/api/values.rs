@@ -4,16 +4,17 @@ use overlay_protocol::config::{MAX_SOURCES, bounds};
 use overlay_protocol::identity::TopicFilter;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::duration::{Duration, within};
-use super::files::{ConfigMapSource, config_maps, is_within};
+use super::files::{ConfigMapSource, MAX_CONFIG_MAPS, config_maps, is_within};
+use super::rollout::NewTemplates;
 use super::size::{Size, from_one_mebibyte};
 
 /// Limits and sources of values. Every daemon has all values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = require_one_source_per_key)]
+#[schemars(transform = require_one_source_per_key, transform = require_new_templates)]
 pub struct Values {
     /// How much of limits.memory each daemon may use for the key-value store: at most a quarter, and by default a
     /// sixteenth. Each key takes 139 bytes in addition to its name, its content type and its value. Range: 1Mi to
@@ -98,6 +99,28 @@ fn require_one_source_per_key(schema: &mut Schema) {
         },
     ]);
     schema.insert("x-kubernetes-validations".to_owned(), rules);
+}
+
+/// Adds the rule that a new rollout sets `newTemplates`. A rollout is new unless the stored object has one for the same
+/// key that lacks the field too.
+///
+/// Kubernetes 1.29 has no `optionalOldSelf`, and so checks only updates. The rule selects with `.?`, which compiles whether
+/// `oldSelf` is optional or not. It visits the stored list by index, because the API server takes the result of `orValue`
+/// for unbounded.
+fn require_new_templates(values: &mut Schema) {
+    let Some(Value::Array(rules)) = values.get_mut("x-kubernetes-validations") else { return };
+    let indexes: Vec<usize> = (0..MAX_CONFIG_MAPS).collect();
+    let stored = "oldSelf.?configMaps[?i]";
+    rules.push(json!({
+        "rule": format!(
+            "!has(self.configMaps) || self.configMaps.all(c, !has(c.key) || !has(c.rollout) || has(c.rollout.newTemplates) || \
+             {indexes:?}.exists(i, {stored}.?key.orValue('') == c.key && {stored}.?rollout.hasValue() && \
+             !{stored}.?rollout.?newTemplates.hasValue()))"
+        ),
+        "optionalOldSelf": true,
+        "fieldPath": ".configMaps",
+        "message": format!("must set rollout.newTemplates in each new rollout: {}", NewTemplates::ADVICE),
+    }));
 }
 
 fn sources(_: &mut SchemaGenerator) -> Schema {

@@ -112,6 +112,7 @@ fn for_users(
         image_pull_secrets,
         env,
         volume_mounts: vec![mount(TOKEN_VOLUME, TOKEN_PATH, true)],
+        derives_pod_limits: false,
     };
     let mut applications = Vec::new();
     for (user, name) in sidecar_users(node).filter_map(|user| Some((user, user.name()?))) {

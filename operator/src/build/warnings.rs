@@ -127,7 +127,8 @@ fn unfollowed_rollouts(node: &OverlayNode) -> impl Iterator<Item = String> {
     })
 }
 
-/// The default keeps the meaning of released manifests, but can break a release that a plain volume would pass.
+/// Such a rollout was stored before the field was required, or created on Kubernetes 1.29. It keeps `Stable`, which can
+/// break a release that a plain volume would pass.
 fn unset_new_templates(node: &OverlayNode) -> impl Iterator<Item = String> {
     let is_unset = |rollout: &Rollout| rollout.new_templates.is_none();
     config_maps(node).iter().filter(move |source| source.rollout.as_ref().is_some_and(is_unset)).map(|source| {

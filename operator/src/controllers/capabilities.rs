@@ -7,6 +7,8 @@
 //! With pod certificates, a kubelet creates a PodCertificateRequest that names a *signer*, and that signer issues the
 //! certificate. The operator is the signer `SIGNER`. So the API server must serve these requests, RBAC must let the
 //! operator sign, and the kubelet must be new enough.
+//!
+//! Also finds out whether the cluster derives pod-level limits. The admission policy needs that, and can't ask for it.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -20,6 +22,7 @@ use crate::build::names::SIGNER;
 use crate::k8s::certificate_request::PodCertificateRequest;
 use crate::k8s::nodes::NodeList;
 use crate::k8s::read::empty_response;
+use crate::k8s::server_version;
 
 /// How long an answer is reused.
 const MAX_AGE: Duration = Duration::from_secs(1);
@@ -82,6 +85,9 @@ pub(crate) struct CapabilityCache {
     latest: Mutex<Option<Cached<Arc<Capabilities>>>>,
     /// Whether the cluster assigns the users of pods. A true answer never expires.
     assigns_users: Mutex<Option<Cached<bool>>>,
+    /// Whether the cluster derives pod-level limits. A true answer never expires, so that the answers of old and new API
+    /// servers don't alternate during an upgrade.
+    derives_pod_limits: Mutex<Option<Cached<bool>>>,
 }
 
 #[derive(Clone, Copy)]
@@ -93,7 +99,13 @@ struct Cached<T> {
 impl CapabilityCache {
     #[must_use]
     pub(crate) fn new(client: Client, nodes: Arc<NodeList>) -> Self {
-        Self { client, nodes, latest: Mutex::new(None), assigns_users: Mutex::new(None) }
+        Self {
+            client,
+            nodes,
+            latest: Mutex::new(None),
+            assigns_users: Mutex::new(None),
+            derives_pod_limits: Mutex::new(None),
+        }
     }
 
     /// Whether the cluster assigns the users and groups of pods, and rejects other ones.
@@ -115,6 +127,20 @@ impl CapabilityCache {
         let assigns_users = is_served || matches!(*latest, Some(Cached { value: true, .. }));
         *latest = Some(Cached { value: assigns_users, read_at: Instant::now() });
         Ok(assigns_users)
+    }
+
+    /// Whether the API server derives pod-level limits from those of a pod's containers.
+    pub(crate) async fn derives_pod_limits(&self) -> Result<bool, kube::Error> {
+        let latest = *self.derives_pod_limits.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(Cached { value: derives, read_at }) = latest
+            && (derives || read_at.elapsed() <= MAX_AGE)
+        {
+            return Ok(derives);
+        }
+        let derives = server_version::derives_pod_limits(&self.client).await?.ok_or_else(empty_response)?;
+        *self.derives_pod_limits.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(Cached { value: derives, read_at: Instant::now() });
+        Ok(derives)
     }
 
     pub(crate) async fn get(&self) -> Result<Arc<Capabilities>, Arc<kube::Error>> {

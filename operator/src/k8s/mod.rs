@@ -17,6 +17,7 @@
 //! | `shared_query`, `nodes` | a query whose answer concurrent callers share, and the list of nodes as such a query |
 //! | `owners`, `pods` | the owner that controls an object, and the state of a pod |
 //! | `placement` | names pods with their nodes and zones, for messages |
+//! | `server_version` | behaviour of the API server that only its version reveals |
 //! | `time` | times as the API server stores them |
 //! | `kind` | the kinds of object that an OverlayNode owns |
 //! | `foreign_fields` | removes fields that others have added to our objects, which server-side apply would keep |
@@ -46,6 +47,7 @@ pub(crate) mod nodes;
 pub(crate) mod owners;
 pub(crate) mod pods;
 pub(crate) mod placement;
+pub(crate) mod server_version;
 pub(crate) mod time;
 pub(crate) mod kind;
 pub(crate) mod foreign_fields;

@@ -25,6 +25,9 @@ struct Schema {
 static SCHEMA: LazyLock<Option<Schema>> = LazyLock::new(|| {
     let mut crd = api::crd_schema().ok()?;
     crd.get_mut("properties")?.as_object_mut()?.remove("status");
+    // Whether a rollout is new depends on the command, so `local` checks that itself. The library can't parse the rule.
+    let rules = crd.pointer_mut("/properties/spec/properties/values/x-kubernetes-validations")?.as_array_mut()?;
+    rules.retain(|rule| rule["optionalOldSelf"] != true);
     let mut strict = crd.clone();
     let properties = strict.get_mut("properties")?.as_object_mut()?;
     properties.insert("metadata".into(), metadata_schema());

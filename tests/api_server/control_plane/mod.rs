@@ -25,6 +25,7 @@ mod installation;
 mod invalid_files;
 mod leader;
 mod manifests;
+mod new_templates;
 mod mesh;
 mod operations;
 mod pods;
@@ -37,6 +38,7 @@ mod sidecars;
 mod size;
 mod status;
 mod pod_certificates;
+mod pod_limits;
 mod trust;
 mod world;
 
@@ -67,6 +69,8 @@ const CASES: &[Case<World>] = &[
     ("chart_roles_grant_only_what_is_needed", chart::roles_grant_only_what_is_needed),
     ("chart_users_get_access_through_their_roles", chart::users_get_access_through_their_roles),
     ("manifests_local_and_api_server_agree", manifests::local_and_api_server_agree),
+    ("new_templates_a_new_rollout_needs_it", new_templates::a_new_rollout_needs_it),
+    ("new_templates_a_stored_rollout_does_not", new_templates::a_stored_rollout_does_not),
     ("manifests_inject_keeps_what_kubectl_reads", manifests::inject_keeps_what_kubectl_reads),
     ("manifests_rules_have_their_own_messages", manifests::rules_have_their_own_messages),
     ("mesh_an_overlay_node_owns_its_objects", mesh::an_overlay_node_owns_its_objects),
@@ -90,6 +94,10 @@ const CASES: &[Case<World>] = &[
     ("sidecars_inject_adds_the_same", sidecars::inject_adds_the_same),
     ("sidecars_pods_stay_in_their_class", injection::pods_stay_in_their_class),
     ("sidecars_get_their_share_of_a_pod_level_limit", injection::a_sidecar_gets_its_share_of_a_pod_level_limit),
+    ("sidecars_pods_keep_derived_limits", pod_limits::they_are_kept),
+    ("sidecars_pods_fit_derived_limits_to_limit_ranges", pod_limits::they_fit_limit_ranges),
+    ("sidecars_pods_get_derived_limits_since_1_37", pod_limits::they_begin_with_1_37),
+    ("sidecars_inject_derives_limits_again", pod_limits::inject_derives_them_again),
     ("sidecars_keep_a_memory_limit_of_the_user", injection::inject_keeps_a_memory_limit_of_the_user),
     ("sidecars_pods_stay_within_limit_ranges_and_quotas", injection::pods_stay_within_limit_ranges_and_quotas),
     ("sidecars_pods_may_have_what_the_sidecar_brings", injection::pods_may_have_what_the_sidecar_brings),

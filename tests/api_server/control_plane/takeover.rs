@@ -46,7 +46,7 @@ fn round_trip(world: &World, namespace: &str, pod: &Value) -> Result<String> {
 pub(crate) fn apply_stable(world: &World, namespace: &str, mesh: &str, application: &str) -> Result<()> {
     world.namespace(namespace)?;
     world.admin().apply(namespace, "{apiVersion: v1, kind: ConfigMap, metadata: {name: app}, data: {a: b}}")?;
-    world.apply_node(namespace, mesh, &spec("rollout: {}", application))?;
+    world.apply_node(namespace, mesh, &spec("rollout: {newTemplates: Stable}", application))?;
     let names_copy = |node: &Value| node["status"]["sidecar"].to_string().contains("-stable-");
     world.node_where(namespace, mesh, "the stable copy", names_copy).map(drop)
 }
@@ -254,7 +254,7 @@ pub(crate) fn stays_in_the_namespace_of_the_mesh(world: &World) -> Result<()> {
 pub(crate) fn a_signal_that_overrides_the_pod_is_named(world: &World) -> Result<()> {
     let namespace = "overridden";
     let files = "files: [{key: conf, signal: {name: HUP, process: named}}]";
-    world.apply_node(namespace, "mesh", &spec("rollout: {}", files))?;
+    world.apply_node(namespace, "mesh", &spec("rollout: {newTemplates: Stable}", files))?;
     let mut pod = mounting("mesh", PLAIN, WHOLE)?;
     for is_shared in [true, false] {
         pod["spec"]["shareProcessNamespace"] = is_shared.into();

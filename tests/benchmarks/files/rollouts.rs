@@ -22,7 +22,7 @@ const CALM: Duration = Duration::from_secs(5);
 const VERSIONS: [(&str, &str); 3] =
     [("good", "is good"), ("unready", "fails the probe"), ("crash", "crashes after 1 s")];
 const WAYS: [(Way, &str); 3] = [
-    (Way::Rollout, "`rollout: {}`"),
+    (Way::Rollout, "`newTemplates: Stable`"),
     (Way::Latest, "`newTemplates: Latest`"),
     (Way::RollingRestart, "a rolling restart"),
 ];
@@ -76,7 +76,7 @@ fn cells(rounds: &[Outcome]) -> String {
 }
 
 fn measure_round(shop: Shop<'_>, outcomes: &mut Outcomes) -> Result<()> {
-    let shop = shop.open("rollout: {}", NOTIFY)?;
+    let shop = shop.open("rollout: {newTemplates: Stable}", NOTIFY)?;
     for (way, _) in WAYS {
         let mut pod = template("web");
         if way == Way::Latest {

@@ -66,7 +66,8 @@ impl Case {
     }
 
     fn mesh(&self, namespace: &str) -> Value {
-        let sources = self.names().map(|name| json!({ "name": name, "key": name, "rollout": {} }));
+        let sources =
+            self.names().map(|name| json!({ "name": name, "key": name, "rollout": { "newTemplates": "Stable" } }));
         let applications = self.names().map(|name| json!({ "serviceAccount": name, "files": [{ "key": name }] }));
         json!({
             "apiVersion": "overlay.rustyonions.io/v1alpha1", "kind": "OverlayNode",

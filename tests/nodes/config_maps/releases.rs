@@ -21,7 +21,7 @@ fn with_other(mut volume: Value) -> Value {
 }
 
 pub(crate) fn with_stable_a_release_names_the_field(world: &World) -> Result<()> {
-    let shop = Shop { world, namespace: "stable" }.open("rollout: {}", NOTIFY)?;
+    let shop = Shop { world, namespace: "stable" }.open("rollout: {newTemplates: Stable}", NOTIFY)?;
     shop.deploy(&release("0"), 1)?;
     shop.expect("wait configmap/app --expect 1", 0, "is its own canary")?;
     shop.configure("only-1")?;

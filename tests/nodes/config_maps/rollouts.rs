@@ -7,7 +7,7 @@ use overlay_tests::wait;
 use serde_json::json;
 
 /// No step ends by itself, however slow the machine is.
-const ENDLESS: &str = "rollout: {observe: 1h}";
+const ENDLESS: &str = "rollout: {newTemplates: Stable, observe: 1h}";
 
 fn stable_copy(shop: Shop<'_>) -> Result<String> {
     shop.kubectl("get overlaynode mesh -o jsonpath={..takeovers[0].original}")
@@ -175,7 +175,7 @@ pub(crate) fn pods_start_although_a_quota_forbids_the_copy(world: &World) -> Res
 
 /// The pod stays ready throughout its grace period, which outlasts the test.
 pub(crate) fn a_hanging_program_is_rolled_back(world: &World) -> Result<()> {
-    let shop = Shop { world, namespace: "hang" }.open("rollout: {}", NOTIFY)?;
+    let shop = Shop { world, namespace: "hang" }.open("rollout: {newTemplates: Stable}", NOTIFY)?;
     let mut web = template("web");
     web["spec"]["containers"][0]["livenessProbe"] = json!({
         "httpGet": { "port": 8080, "path": "/live" }, "periodSeconds": 2, "timeoutSeconds": 5, "terminationGracePeriodSeconds": 600,
@@ -188,7 +188,7 @@ pub(crate) fn a_hanging_program_is_rolled_back(world: &World) -> Result<()> {
 }
 
 pub(crate) fn outlast_the_operator_and_all_daemons(world: &World) -> Result<()> {
-    let shop = Shop { world, namespace: "killed" }.open("rollout: {steps: [1, 2]}", NOTIFY)?;
+    let shop = Shop { world, namespace: "killed" }.open("rollout: {newTemplates: Stable, steps: [1, 2]}", NOTIFY)?;
     // The probe is slow, so that the harm shows only after the kill.
     let mut web = template("web");
     web["spec"]["containers"][0]["readinessProbe"]["failureThreshold"] = 12.into();

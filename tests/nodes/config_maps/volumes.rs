@@ -88,7 +88,7 @@ pub(crate) fn pods_need_no_operator_and_no_daemon(world: &World) -> Result<()> {
 
 /// The operator writes a ConfigMap again, so only an application's own value keeps a single daemon on its node.
 pub(crate) fn a_single_daemon_with_only_config_maps_is_drained(world: &World) -> Result<()> {
-    let shop = Shop { world, namespace: "drained" }.open("rollout: {observe: 5s}", NOTIFY)?;
+    let shop = Shop { world, namespace: "drained" }.open("rollout: {newTemplates: Stable, observe: 5s}", NOTIFY)?;
     shop.kubectl("scale overlaynode/mesh --replicas=1")?;
     world.wait_ready(shop.namespace, "mesh")?;
     shop.deploy(&template("web"), 1)?;

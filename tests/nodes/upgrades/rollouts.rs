@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use overlay_tests::cluster::reloader::{self, NOTIFY, Shop, template};
 use overlay_tests::cluster::world::World;
+use overlay_tests::operator::store_as_0_12;
 use overlay_tests::programs;
 use overlay_tests::wait::{self, Poll};
 use serde_json::{Value, json};
@@ -53,7 +54,11 @@ fn restore(world: &World, file: &Path) -> Result<Value> {
     let metadata = object["metadata"].as_object_mut().context("no metadata")?;
     metadata.retain(|field, _| ["name", "labels", "annotations"].contains(&field.as_str()));
     object.as_object_mut().context("no object")?.remove("status");
-    world.admin().run_with(&["create", "-n", NAMESPACE, "-f-"], Some(&object.to_string()))?;
+    if object["kind"] == "OverlayNode" {
+        store_as_0_12(world.admin(), NAMESPACE, &object)?;
+    } else {
+        world.admin().run_with(&["create", "-n", NAMESPACE, "-f-"], Some(&object.to_string()))?;
+    }
     Ok(recorded)
 }
 

@@ -47,13 +47,18 @@ fn run_local(program: &Path, prepare: impl FnOnce(&mut Command)) -> Result<(Outp
 fn each_mistake_gets_one_clear_message() -> Result<()> {
     let operator = programs::built("overlay-operator")?;
     let tab = "apiVersion: overlay.rustyonions.io/v1alpha1\nkind: OverlayNode\nmetadata:\n\tname: mesh\nspec: {}\n";
-    let table: [(&str, &str, &[&str]); 6] = [
+    let table: [(&str, &str, &[&str]); 7] = [
         ("an unknown field", &manifest("{replica: 3}"), &["0.yaml", "document 1", "spec.replica", "unknown field"]),
         ("a port of 70000", &manifest("{transports: {tcp: {port: 70000}}}"), &["spec.transports.tcp.port", "65535"]),
         (
             "a Micronode without amnesia",
             &manifest("{profile: Micronode, amnesia: false}"),
             &["spec.amnesia", "Micronode"],
+        ),
+        (
+            "a rollout without newTemplates",
+            &manifest("{values: {configMaps: [{name: a, key: a}, {name: b, key: b, rollout: {}}]}}"),
+            &["spec.values.configMaps[1].rollout.newTemplates", "choose Latest", "or Stable"],
         ),
         ("a tab", tab, &["line 4", "tab"]),
         ("an empty file", "", &["0.yaml", "there is no document", "OverlayNode"]),

@@ -55,17 +55,32 @@ fn configuration_files_and_manifests_are_valid() -> Result<()> {
     }
     // Most manifests are the same in many releases.
     let mut checked = std::collections::BTreeSet::new();
+    let upgraded_manifests = tempfile::tempdir()?;
     for folder in recorded("manifests")? {
         for manifest in fs::read_dir(folder)? {
             let path = manifest?.path();
             let is_new = checked.insert(fs::read(&path)?);
             if is_new {
+                let upgraded = upgraded_manifests.path().join(path.file_name().context("no name")?);
+                fs::write(&upgraded, with_new_templates(&fs::read_to_string(&path)?))?;
                 let mut local = programs::operator()?;
-                run(local.args(["local", "--dry-run"]).arg(path))?;
+                run(local.args(["local", "--dry-run"]).arg(upgraded)).with_context(|| path.display().to_string())?;
             }
         }
     }
     Ok(())
+}
+
+/// The manifest after the step of the upgrade to 0.13: each rollout names the `newTemplates` that it has had by default.
+fn with_new_templates(manifest: &str) -> String {
+    let upgrade = |line: &str| {
+        if line.contains("newTemplates") {
+            line.to_owned()
+        } else {
+            line.replace("rollout: {", "rollout: {newTemplates: Stable, ")
+        }
+    };
+    manifest.split_inclusive('\n').map(upgrade).collect()
 }
 
 /// At the time when they were recorded: they have expired since.

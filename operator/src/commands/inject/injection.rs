@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::conflicts::{self, History};
 use super::error::InjectError;
 use super::lookup::{Lookup, Offer};
+use super::pod_limits::DerivedLimits;
 use super::resources::{self, Injected, Load};
 use super::takeover::{self, TakeoverPlan};
 use super::workload::{self, Mesh, Owner, Pod};
@@ -123,13 +124,17 @@ impl<'a> Injection<'a> {
         }
 
         // All pods of an application get the same offer, so adapt it to this pod.
-        let share = memory_share::share(
-            &pod["spec"],
-            offer.memory_limit,
-            files.as_ref().and_then(follower_request).unwrap_or(0),
-        );
+        let ranges = lookup.limit_ranges(namespace).await.to_vec();
+        let mut admitted = resources::with_defaults(&pod["spec"], &ranges);
+        let follower_bytes = files.as_ref().and_then(follower_request).unwrap_or(0);
+        let share = memory_share::share(&admitted, offer.memory_limit, follower_bytes);
+        let mut pod_limits = DerivedLimits::of(&admitted);
+        if !pod_limits.is_empty() && !lookup.derives_pod_limits().await? {
+            pod_limits = DerivedLimits::default();
+        }
+        pod_limits.write(&mut admitted);
         let injected = injected_resources(&offer, &mut sidecar, files.as_mut(), &plans);
-        resources::fit(injected, &pod["spec"], lookup.limit_ranges(namespace).await);
+        resources::fit(injected, &admitted, &ranges);
         warnings.extend(previous.resource_warning(&sidecar)?);
         let pull_secret_warning = inherit_pull_secrets(&mut sidecar, pod, namespace, lookup).await;
         warnings.extend(pull_secret_warning);
@@ -150,6 +155,9 @@ impl<'a> Injection<'a> {
         if let Some(bytes) = share {
             memory_share::set(pod, bytes);
         }
+        pod_limits.cover_requests(&resources::with_defaults(&pod["spec"], &ranges));
+        pod_limits.write(&mut pod["spec"]);
+        pod_limits.record(pod);
 
         for warning in &warnings {
             warn(&owner, warning);

@@ -19,7 +19,7 @@ use crate::api::{ApplicationFiles, OverlayNode, Resources, SidecarStatus, quanti
 use crate::build::{config_maps, is_entry_pending, labels};
 use crate::k8s::client_error::{ConnectError, describe};
 use crate::k8s::cluster::ClusterArgs;
-use crate::k8s::read;
+use crate::k8s::{read, server_version};
 
 /// How many times an OverlayNode is read until its status has the sidecar for a pod, once a second.
 const ATTEMPTS: u32 = 120;
@@ -31,6 +31,8 @@ pub(super) enum LookupError {
     Client(#[source] ConnectError),
     #[error("cannot read OverlayNode {mesh} in namespace {namespace}: {}", describe(.source))]
     Request { namespace: String, mesh: String, source: kube::Error },
+    #[error("cannot read the version of Kubernetes, which decides a pod's limits: {}", describe(.0))]
+    Version(#[source] kube::Error),
     #[error(
         "OverlayNode {mesh} does not exist in namespace {namespace}: correct the label {}, or use --namespace. The label's value is the name of an OverlayNode",
         labels::SIDECAR
@@ -124,12 +126,19 @@ pub(super) struct Lookup {
     offers: BTreeMap<(String, String), Offer>,
     ranges: BTreeMap<String, Vec<LimitRangeItem>>,
     pull_secrets: BTreeMap<(String, String), Option<Vec<LocalObjectReference>>>,
+    derives_pod_limits: Option<bool>,
 }
 
 impl Lookup {
     pub(super) async fn connect(cluster: &ClusterArgs) -> Result<Self, LookupError> {
         let client = cluster.client().await.map_err(LookupError::Client)?;
-        Ok(Self { client, offers: BTreeMap::new(), ranges: BTreeMap::new(), pull_secrets: BTreeMap::new() })
+        Ok(Self {
+            client,
+            offers: BTreeMap::new(),
+            ranges: BTreeMap::new(),
+            pull_secrets: BTreeMap::new(),
+            derives_pod_limits: None,
+        })
     }
 
     pub(super) fn default_namespace(&self) -> &str {
@@ -204,6 +213,15 @@ impl Lookup {
             self.ranges.insert(namespace.to_owned(), items.collect());
         }
         self.ranges.get(namespace).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Whether the cluster derives pod-level limits. One that names no version is taken for a current one.
+    pub(super) async fn derives_pod_limits(&mut self) -> Result<bool, LookupError> {
+        if let Some(known) = self.derives_pod_limits {
+            return Ok(known);
+        }
+        let answer = server_version::derives_pod_limits(&self.client).await.map_err(LookupError::Version)?;
+        Ok(*self.derives_pod_limits.insert(answer.unwrap_or(true)))
     }
 
     /// The pull secrets of a ServiceAccount. None if it doesn't exist yet, or may not be read.

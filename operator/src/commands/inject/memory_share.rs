@@ -8,6 +8,7 @@
 use serde_json::{Value, json};
 
 use super::pod::{self, Position};
+use super::pod_limits::{self, NANOS_PER_UNIT};
 use super::undo::{self, MEMORY_LIMIT};
 use crate::api::quantity_units;
 use crate::k8s::pod_json::list;
@@ -29,7 +30,7 @@ pub(super) fn share(spec: &Value, chosen: Option<u64>, follower_request: u64) ->
         list(&spec["initContainers"]).iter().filter(|container| container["restartPolicy"] == "Always");
     let running = list(&spec["containers"]).iter().chain(native_sidecars);
     let limits: Vec<_> = running.map(limit).collect();
-    let pod_limit = pod_limit(spec, &limits)?;
+    let pod_limit = limit(spec).or_else(|| derived_limit(spec))?;
     let of_others = limits.iter().map(|limit| limit.unwrap_or(pod_limit)).fold(follower_request, u64::saturating_add);
     let max_share = pod_limit / MAX_SHARE_DIVISOR;
     let min_share = (pod_limit / MIN_SHARE_DIVISOR).max(MIN_SHARE_BYTES).min(max_share);
@@ -40,35 +41,15 @@ pub(super) fn share(spec: &Value, chosen: Option<u64>, follower_request: u64) ->
     Some(chosen.min(ceiling))
 }
 
-/// The pod-level limit of `spec`, whose running containers have `running_limits`.
-///
-/// Since 1.37, Kubernetes derives one after admission if the pod has any pod-level resource, and all its containers have a
-/// memory limit. The sidecar's zero counts as one, and adds nothing.
-fn pod_limit(spec: &Value, running_limits: &[Option<u64>]) -> Option<u64> {
-    if amount(spec, "limits").is_some() {
-        return limit(spec);
-    }
-    let has_pod_level = |kind: &str| spec["resources"][kind].as_object().is_some_and(|map| !map.is_empty());
-    if !has_pod_level("requests") && !has_pod_level("limits") {
-        return None;
-    }
-    let containers = list(&spec["containers"]).iter().chain(list(&spec["initContainers"]));
-    let limits: Vec<u64> = containers.map(|container| amount(container, "limits")).collect::<Option<_>>()?;
-    let of_running = running_limits.iter().flatten().copied().fold(0, u64::saturating_add);
-    limits.into_iter().chain([of_running]).chain(amount(spec, "requests")).max().filter(|bytes| *bytes > 0)
+/// The pod-level limit that Kubernetes may derive for `spec`, in bytes.
+fn derived_limit(spec: &Value) -> Option<u64> {
+    let bytes = pod_limits::derive(spec, "memory")? / NANOS_PER_UNIT;
+    u64::try_from(bytes).ok().filter(|bytes| *bytes > 0)
 }
 
 /// The memory limit of a pod's spec or of a container. To the kubelet, 0 is no limit.
 fn limit(owner: &Value) -> Option<u64> {
-    amount(owner, "limits").filter(|bytes| *bytes > 0)
-}
-
-/// The memory in its `requests` or `limits`.
-fn amount(owner: &Value, kind: &str) -> Option<u64> {
-    match &owner["resources"][kind]["memory"] {
-        Value::Number(number) => quantity_units(&number.to_string()),
-        other => quantity_units(other.as_str()?),
-    }
+    quantity_units(&pod::stated_amount(owner, "limits", "memory")?).filter(|bytes| *bytes > 0)
 }
 
 /// Gives the pod's sidecar a share of so many bytes, and records that for the next run.

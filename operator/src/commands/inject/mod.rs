@@ -14,6 +14,7 @@
 //! | `injection` | takes one pod through the modules below |
 //! | `conflicts` | warns of ports, variables and mounts that the sidecar also uses |
 //! | `resources` | chooses the cpu and memory of the new containers |
+//! | `pod_limits` | keeps the pod-level limits that Kubernetes would derive without them |
 //! | `memory_share` | tells the sidecar its share of a pod-level limit |
 //! | `pod`, `files` | add and remove the sidecar and the follower |
 //! | `takeover`, `follower_settings` | point the pod's mounts of a ConfigMap at the follower's files |
@@ -24,6 +25,7 @@ mod lookup;
 mod injection;
 mod conflicts;
 mod resources;
+mod pod_limits;
 mod memory_share;
 mod pod;
 mod files;

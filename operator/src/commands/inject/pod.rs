@@ -158,6 +158,14 @@ pub(super) fn remove(object: &mut Value, field: &str, is_unwanted: impl Fn(&Valu
     }
 }
 
+/// The quantity of the resource `name` in the `requests` or `limits` of a pod's spec or of a container.
+pub(super) fn stated_amount(owner: &Value, kind: &str, name: &str) -> Option<String> {
+    match &owner["resources"][kind][name] {
+        Value::Number(number) => Some(number.to_string()),
+        other => other.as_str().map(str::to_owned),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -14,8 +14,10 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{LimitRangeItem, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use super::pod::{list_mut, stated_amount};
+use super::pod_limits::has_pod_level_resources;
 use crate::api::quantity_nanos;
 use crate::k8s::pod_json::list;
 
@@ -87,8 +89,24 @@ pub(super) struct Injected<'a> {
     pub(super) load: Load,
 }
 
-/// Adapts the `injected` containers to the pod `spec`, which does not have them yet. `ranges` are the rules of the
-/// namespace's LimitRanges.
+/// The pod `spec` as an admission policy sees it: its containers have the cpu and memory that the API server fills in.
+/// `ranges` are the rules of the namespace's LimitRanges.
+pub(super) fn with_defaults(spec: &Value, ranges: &[LimitRangeItem]) -> Value {
+    let container_ranges: Vec<_> = ranges.iter().filter(|range| range.type_ == "Container").collect();
+    let mut spec = spec.clone();
+    for kind in ["containers", "initContainers"] {
+        for container in list_mut(spec.get_mut(kind)).iter_mut().filter(|container| container.is_object()) {
+            let [cpu, memory] = RESOURCES.map(|resource| Amounts::of(container, resource.name, &container_ranges));
+            container["resources"] = json!({
+                "requests": { "cpu": cpu.request, "memory": memory.request },
+                "limits": { "cpu": cpu.limit, "memory": memory.limit },
+            });
+        }
+    }
+    spec
+}
+
+/// Adapts the `injected` containers to the pod `spec`, which does not have them yet.
 pub(super) fn fit(mut injected: Injected<'_>, spec: &Value, ranges: &[LimitRangeItem]) {
     let pod_ranges: Vec<_> = ranges.iter().filter(|range| range.type_ == "Pod").collect();
     let container_ranges: Vec<_> = ranges.iter().filter(|range| range.type_ == "Container").collect();
@@ -96,6 +114,7 @@ pub(super) fn fit(mut injected: Injected<'_>, spec: &Value, ranges: &[LimitRange
     for resource in RESOURCES {
         let existing = existing_amounts(spec, resource, &container_ranges);
         let default_limit = injected.load.default_limit(resource, class);
+        let pod_limit = stated_amount(spec, "limits", resource.name).filter(|limit| nanos(limit) > 0);
         let mut added = Vec::new();
         for container in &injected.resources {
             let request = get(&container.requests, resource.name);
@@ -111,7 +130,7 @@ pub(super) fn fit(mut injected: Injected<'_>, spec: &Value, ranges: &[LimitRange
                 amounts = amounts.fit_pod_range(range, sum_of_limits, resource);
             }
             for range in &container_ranges {
-                amounts = amounts.fit_container_range(range, resource);
+                amounts = amounts.fit_container_range(range, resource, pod_limit.as_deref());
             }
             set(&mut container.requests, resource.name, amounts.request);
             set(&mut container.limits, resource.name, amounts.limit);
@@ -123,9 +142,8 @@ pub(super) fn fit(mut injected: Injected<'_>, spec: &Value, ranges: &[LimitRange
 /// containers share them. A BestEffort pod becomes Burstable if the OverlayNode sets amounts for those containers.
 fn pod_class(injected: &Injected<'_>, spec: &Value, ranges: &[&LimitRangeItem]) -> PodClass {
     let existing = RESOURCES.map(|resource| existing_amounts(spec, resource, ranges)).concat();
-    let has_pod_level = |kind: &str| spec["resources"][kind].as_object().is_some_and(|map| !map.is_empty());
     let stays_best_effort = !injected.is_configured && existing.iter().all(Amounts::is_best_effort);
-    if has_pod_level("requests") || has_pod_level("limits") || stays_best_effort {
+    if has_pod_level_resources(spec) || stays_best_effort {
         PodClass::Unreserved
     } else if existing.iter().all(Amounts::is_guaranteed) {
         PodClass::Guaranteed
@@ -145,10 +163,7 @@ impl Amounts {
     /// request defaults to the stated limit, or else to a LimitRange's `defaultRequest`. A missing limit defaults to a
     /// LimitRange's `default`.
     fn of(container: &Value, name: &str, ranges: &[&LimitRangeItem]) -> Self {
-        let stated = |kind: &str| match &container["resources"][kind][name] {
-            Value::Number(number) => Some(number.to_string()),
-            other => other.as_str().map(str::to_owned),
-        };
+        let stated = |kind: &str| stated_amount(container, kind, name);
         let default_request = || ranges.iter().find_map(|range| get(&range.default_request, name));
         Self {
             request: stated("requests").or_else(|| stated("limits")).or_else(default_request),
@@ -171,7 +186,7 @@ impl Amounts {
         let all_have_limits = existing.iter().all(|amounts| amounts.limit.is_some());
         if class == PodClass::Unreserved {
             // Where an amount is needed, state a zero. Unlike a missing amount, a zero gets no default from a
-            // LimitRange, and does not change the defaults that Kubernetes derives for pod-level resources.
+            // LimitRange, and does not change the pod-level requests that Kubernetes derives.
             let all_have_requests = existing.iter().all(|amounts| amounts.request.is_some());
             return Self {
                 request: all_have_requests.then(|| ZERO.into()),
@@ -206,7 +221,7 @@ impl Amounts {
     }
 
     /// Returns the nearest amounts that `range` allows a container. Equal amounts stay equal, unless they are zero.
-    fn fit_container_range(self, range: &LimitRangeItem, resource: Resource) -> Self {
+    fn fit_container_range(self, range: &LimitRangeItem, resource: Resource, pod_limit: Option<&str>) -> Self {
         let min = get(&range.min, resource.name);
         let max = get(&range.max, resource.name);
         let max_ratio = get(&range.max_limit_request_ratio, resource.name);
@@ -220,7 +235,10 @@ impl Amounts {
                 request = Some(min.clone().unwrap_or(resource.default_request.into()));
             }
             if limit.as_deref().map(nanos) == Some(0) {
-                limit = Some(get(&range.default, resource.name).unwrap_or(resource.default_limit.into()));
+                // Kubernetes 1.38 refuses an init container whose limit is above the pod's.
+                let default = get(&range.default, resource.name).unwrap_or(resource.default_limit.into());
+                let lower = pod_limit.filter(|pod_limit| nanos(pod_limit) < nanos(&default));
+                limit = Some(lower.map_or(default, str::to_owned));
             }
         }
 

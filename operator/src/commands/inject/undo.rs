@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::pod::{for_each_container, is_sidecar, list_mut, remove, replace_config_map};
+use super::pod::{for_each_container, is_sidecar, list_mut, remove, replace_config_map, stated_amount};
+use crate::api::quantity_nanos;
 use crate::build::{FILES_VOLUME_PREFIX, TAKEOVERS, labels, names};
 use crate::k8s::pod_json::text;
 
@@ -25,7 +26,7 @@ pub(super) const MEMORY_LIMIT: &str = "OVERLAY_MEMORY_LIMIT";
 /// The annotation with an [`Undo`]. Manifests of earlier releases have it too, so fields may be added, but not renamed.
 const ANNOTATION: &str = "overlay.rustyonions.io/undo";
 
-/// The old values of the fields that `takeover` has overwritten, and the variable that `memory_share` has set.
+/// The old values of the fields that `takeover` has overwritten, and what `memory_share` and `pod_limits` have set.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Undo {
@@ -40,6 +41,9 @@ pub(super) struct Undo {
     /// The value that `inject` has given [`MEMORY_LIMIT`]. Any other value is the user's.
     #[serde(skip_serializing_if = "Option::is_none")]
     memory_share: Option<String>,
+    /// The pod-level limits that `inject` has derived, by resource. Any other amount is the user's.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pod_limits: BTreeMap<String, String>,
 }
 
 impl Undo {
@@ -62,6 +66,21 @@ impl Undo {
     pub(super) fn save(&self, pod: &mut Value) {
         if *self != Self::default() {
             pod["metadata"]["annotations"][ANNOTATION] = json!(self).to_string().into();
+        }
+    }
+
+    /// Removes the derived limits from a pod's `spec`. The API server may have stored `1024Mi` as `1Gi`.
+    fn remove_pod_limits(&self, spec: &mut Value) {
+        for (name, derived) in &self.pod_limits {
+            let stated = stated_amount(spec, "limits", name);
+            let is_unedited = stated.is_some_and(|stated| quantity_nanos(&stated) == quantity_nanos(derived));
+            if is_unedited && let Some(limits) = spec["resources"]["limits"].as_object_mut() {
+                limits.remove(name);
+            }
+        }
+        let has_emptied_limits = !self.pod_limits.is_empty() && spec["resources"]["limits"] == json!({});
+        if has_emptied_limits && let Some(resources) = spec["resources"].as_object_mut() {
+            resources.remove("limits");
         }
     }
 
@@ -90,9 +109,17 @@ pub(super) fn record_memory_share(pod: &mut Value, value: String) {
     undo.save(pod);
 }
 
-/// Restores the user's fields, and removes the variables and mounts that `takeover` and `memory_share` have added.
+/// Adds the derived pod-level limits to the annotation. Call it after `takeover` too.
+pub(super) fn record_pod_limits(pod: &mut Value, limits: BTreeMap<String, String>) {
+    let mut undo = Undo::take_from(pod);
+    undo.pod_limits = limits;
+    undo.save(pod);
+}
+
+/// Restores the user's fields, and removes what `takeover`, `memory_share` and `pod_limits` have added.
 pub(super) fn restore(pod: &mut Value) {
     let undo = Undo::take_from(pod);
+    undo.remove_pod_limits(&mut pod["spec"]);
     for_each_container(pod, |container| {
         if let Some(share) = &undo.memory_share
             && is_sidecar(container)

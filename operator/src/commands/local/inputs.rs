@@ -7,7 +7,7 @@ use overlay_service::stderr::print_line;
 
 use super::config_maps::{self, Entries};
 use super::differences;
-use crate::api::{CertificateSource, OverlayNode};
+use crate::api::{CertificateSource, NewTemplates, OverlayNode};
 use crate::build::{self, names};
 use crate::manifest::{self, Loaded, ManifestError, Stamp};
 
@@ -85,6 +85,12 @@ impl Inputs {
         let mut config_maps = BTreeMap::new();
         for node in &nodes {
             let namespace = names::namespace(node);
+            let undecided = rollouts_without_new_templates(node);
+            if !undecided.is_empty() {
+                // The warnings would only repeat these errors.
+                errors.extend(undecided);
+                continue;
+            }
             let mut warnings = build::warnings(node);
             for name in build::config_maps(node).iter().map(|source| &source.name) {
                 match config_maps::find(&loaded.config_maps, namespace, name) {
@@ -119,6 +125,20 @@ fn needs_cluster(node: &OverlayNode) -> Option<ManifestError> {
         field: "spec.tls.source".to_owned(),
         message: "PodCertificate works only in a cluster: use Auto or SelfManaged".to_owned(),
     })
+}
+
+/// Nothing is stored here, so each rollout is new, and an API server would refuse it too.
+fn rollouts_without_new_templates(node: &OverlayNode) -> Vec<ManifestError> {
+    let mut errors = Vec::new();
+    for (index, source) in build::config_maps(node).iter().enumerate() {
+        if source.rollout.as_ref().is_some_and(|rollout| rollout.new_templates.is_none()) {
+            errors.push(ManifestError {
+                field: format!("spec.values.configMaps[{index}].rollout.newTemplates"),
+                ..ManifestError::file(&label(node), format!("is required: {}", NewTemplates::ADVICE))
+            });
+        }
+    }
+    errors
 }
 
 #[cfg(test)]

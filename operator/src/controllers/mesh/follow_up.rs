@@ -134,6 +134,14 @@ pub(super) async fn update_files_and_sidecar(
     FileFacts { status, lease }
 }
 
+/// Tells the admission policy whether the cluster derives pod-level limits. While that is unknown, the last answer stays.
+pub(super) async fn note_derived_limits(context: &Context, node: &OverlayNode, spec: &mut SpecState) {
+    let Some(sidecar) = spec.sidecar_mut() else { return };
+    let previous = node.status.as_ref().and_then(|status| status.sidecar.as_ref());
+    let last_answer = previous.is_some_and(|previous| previous.derives_pod_limits);
+    sidecar.derives_pod_limits = context.capabilities.derives_pod_limits().await.unwrap_or(last_answer);
+}
+
 /// The ConfigMaps and files that the files controller should look after. None if the mesh has none.
 ///
 /// While the spec is held or has failed, the plan comes from the status, which describes the last applied spec.

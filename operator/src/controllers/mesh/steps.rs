@@ -67,6 +67,7 @@ pub(super) async fn reconcile(context: &Context, stored: &OverlayNode) -> Result
     let versions = &partial.answers.versions;
     let trust = follow_up::keep_credentials_valid(context, node, &spec, versions, partial.distributed).await;
     let files = follow_up::update_files_and_sidecar(context, node, &mut spec, daemons.pods).await;
+    follow_up::note_derived_limits(context, node, &mut spec).await;
 
     // Report.
     let zones = zones::ZoneFacts::new(node, &partial.answers.zones, partial.has_zone_rule);

@@ -37,7 +37,7 @@ updates:
     directories: [/overlay-daemon/sdk/python, /deploy/examples/postgresql, /tests/libraries, /tests/libraries/frameworks]
     schedule: { interval: monthly }
     commit-message: { prefix: deps }
-    # The library's range for httptools stays as wide as it is.
+    # The library's range for its build backend stays as wide as it is.
     versioning-strategy: increase-if-necessary
     groups:
       python:

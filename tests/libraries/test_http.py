@@ -5,7 +5,7 @@ import socket
 import threading
 
 import pytest
-from app import stored
+from app import INSTALLED, stored
 from mesh import DEADLINE, until
 
 
@@ -36,22 +36,49 @@ def server(world):
 HEADERS = "overlay-current: true\r\nOVERLAY-VERSION: 1\r\nContent-Type: text/plain; charset=utf-8\r\n"
 WITH_LENGTH = f"HTTP/1.1 200 OK\r\n{HEADERS}Content-Length: 3\r\n\r\ntea"
 TEA = {"value": stored("tea", "1"), "current": True}
+CHUNKED = f"HTTP/1.1 200 OK\r\n{HEADERS}Transfer-Encoding: chunked\r\n\r\n"
+FRAMINGS = [
+    WITH_LENGTH,
+    f"{CHUNKED}1\r\nt\r\n2\r\nea\r\n0\r\n\r\n",
+    f"{CHUNKED}03;name=value\r\ntea\r\n0\r\nServer-Timing: total\r\n\r\n",
+    f"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n{WITH_LENGTH}",
+    f"HTTP/1.0 200 OK\r\n{HEADERS}\r\ntea",
+]
+BROKEN = {
+    "cut off": WITH_LENGTH[:-1],
+    "not HTTP": "SSH-2.0-OpenSSH\r\n",
+    "no last chunk": f"{CHUNKED}3\r\ntea\r\n",
+    "long chunk": f"{CHUNKED}2\r\ntea\r\n0\r\n\r\n",
+    "no size": f"{CHUNKED}-3\r\ntea\r\n0\r\n\r\n",
+    "negative length": WITH_LENGTH.replace(": 3", ": -3"),
+    "two lengths": WITH_LENGTH.replace(": 3", ": 3\r\nContent-Length: 2"),
+}
 
 
 def test_one_connection_serves_answers_in_each_framing(app, server):
-    answers = [
-        WITH_LENGTH,
-        f"HTTP/1.1 200 OK\r\n{HEADERS}Transfer-Encoding: chunked\r\n\r\n1\r\nt\r\n2\r\nea\r\n0\r\n\r\n",
-        f"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n{WITH_LENGTH}",
-        f"HTTP/1.0 200 OK\r\n{HEADERS}\r\ntea",
-    ]
-    port, _ = server(*answers)
+    port, _ = server(*FRAMINGS)
     app.call("connect", url=f"http://127.0.0.1:{port}")
-    for _ in answers:
+    for _ in FRAMINGS:
         assert app.call("get", key="a", timeout=DEADLINE) == TEA
 
 
-@pytest.mark.parametrize("answer", [WITH_LENGTH[:-1], "SSH-2.0-OpenSSH\r\n"], ids=["cut off", "not HTTP"])
+@pytest.mark.parametrize("answer", FRAMINGS, ids=range(len(FRAMINGS)))
+def test_python_reads_an_answer_wherever_it_is_split(monkeypatch, answer):
+    """No server can choose what one read returns, so this feeds the library's reader itself."""
+    monkeypatch.syspath_prepend(INSTALLED / "python")
+    from rustyonions_overlay._reader import ResponseReader
+
+    data = answer.encode()
+    for pieces in [[data[:cut], data[cut:]] for cut in range(len(data))] + [[bytes([byte]) for byte in data]]:
+        reader = ResponseReader()
+        for piece in pieces:
+            reader.feed(piece)
+        assert reader.is_complete == reader.is_reusable == answer.startswith("HTTP/1.1")
+        reader.feed_end()
+        assert (reader.response.headers["Overlay-Version"], reader.take_body()) == ("1", b"tea")
+
+
+@pytest.mark.parametrize("answer", BROKEN.values(), ids=BROKEN)
 def test_a_broken_answer_is_no_value(app, server, answer):
     port, _ = server(answer)
     app.call("connect", url=f"http://127.0.0.1:{port}")

@@ -86,6 +86,14 @@ def test_a_signal_handler_may_interrupt_an_invalidation(world, sidecar, relay, n
     until(lambda: witness.invalidated() == keys)
 
 
+def test_what_a_signal_handler_raises_reaches_the_caller(world, sidecar, name):
+    run(world, sidecar, "interrupted.py", name)
+
+
+def test_it_works_in_a_second_interpreter(world, sidecar, name):
+    run(world, sidecar, "process.py", "is_imported_in_a_second_interpreter", name)
+
+
 @pytest.mark.parametrize("case", ["loses_no_later_key_to_a_handler", "is_interrupted_while_its_thread_starts"])
 def test_invalidate_works_after_a_call_was_interrupted_anywhere(world, sidecar, name, case):
     run(world, sidecar, "process.py", case, name)

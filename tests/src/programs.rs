@@ -14,7 +14,7 @@ pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap_or(Path::new("."))
 }
 
-/// A Python with the httptools that the library needs. Its virtual environment is made unless it is cached.
+/// The Python of the tests' virtual environment, which is made unless it is cached.
 ///
 /// # Errors
 /// Python is missing, or its packages cannot be installed.

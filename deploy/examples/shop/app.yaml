@@ -16,29 +16,21 @@ spec:
     spec:
       terminationGracePeriodSeconds: 2
       securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
-      # Your own image would contain the program and its packages, and need neither this container nor the volumes.
-      initContainers:
-        - name: install
-          image: docker.io/library/python:3.15-slim
-          command: [python, -m, pip, install, --no-cache-dir, --target, /tmp/packages, "httptools<1"]
-          securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-          volumeMounts: [{name: tmp, mountPath: /tmp}]
+      # Your own image would contain the program and the library, and need no volumes.
       containers:
         - name: shop
           image: docker.io/library/python:3.15-slim
           command: [python, /app/replica.py]
           env:
             - {name: DATABASE, value: "shop-database:8700"}
-            - {name: PYTHONPATH, value: "/library:/tmp/packages"}
+            - {name: PYTHONPATH, value: /library}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: app, mountPath: /app}
             - {name: library, mountPath: /library/rustyonions_overlay}
-            - {name: tmp, mountPath: /tmp}
       volumes:
         - {name: app, configMap: {name: shop}}
         - {name: library, configMap: {name: overlay-python}}
-        - {name: tmp, emptyDir: {}}
 ---
 apiVersion: apps/v1
 kind: Deployment

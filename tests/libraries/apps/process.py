@@ -14,6 +14,7 @@ import sys
 import threading
 import time
 import tracemalloc
+from concurrent import interpreters
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
@@ -239,6 +240,13 @@ def keeps_no_answer(name):
         assert len(client.get(name, timeout=30).value.data) == size
         in_use, _ = tracemalloc.get_traced_memory()
         assert in_use < size, in_use
+
+
+def is_imported_in_a_second_interpreter(name):
+    """mod_wsgi and uWSGI give each application one."""
+    with Client() as client, contextlib.closing(interpreters.create()) as second:
+        second.exec(f"from rustyonions_overlay import Client; Client().set({name!r}, 'second')")
+        assert client.get(name, timeout=30).value.data == "second"
 
 
 globals()[sys.argv[1]](sys.argv[2])

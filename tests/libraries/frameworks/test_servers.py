@@ -6,7 +6,7 @@ import threading
 
 import pytest
 from mesh import DEADLINE, free_port, until
-from servers import ask, assert_all_have_seen, gunicorn, kill, start, until_all_workers
+from servers import FOLDER, ask, assert_all_have_seen, gunicorn, kill, start, until_all_workers
 
 WORKERS = 3
 
@@ -81,6 +81,19 @@ def test_uwsgi_forks_without_a_thread_of_the_library_whatever_the_application_ha
     assert len(os.listdir(f"/proc/{server.pid}/task")) == 1
     until(lambda: len(witness.messages()) == 3)
     assert [message["data"] for message in witness.messages()] == [["invalidated"], ["published"], "loaded"]
+
+
+def test_uwsgi_serves_two_applications_with_an_interpreter_each(world, sidecar, name, price, flags):
+    mounts = [f"--mount=/{path}={FOLDER}/wsgi.py" for path in ["one", "two"]]
+    _, url = uwsgi(world, sidecar, name, "--master", "--lazy-apps", "--manage-script-name", *mounts)
+    interpreters = set()
+    for path in ["one", "two"]:
+        answers = until_all_workers(f"{url}/{path}", WORKERS, price="3", is_cached=True)
+        interpreters |= {answer["interpreter"] for answer in answers}
+    assert len(interpreters) == 2
+    price.write_text("4")
+    ask("POST", f"{url}/one")
+    until_all_workers(f"{url}/two", WORKERS, price="4", is_cached=True)
 
 
 def test_two_replicas_of_fastapi_share_invalidations_and_flags(world, sidecar, bystander, price):

@@ -3,6 +3,7 @@
 import json
 import os
 import time
+from concurrent import interpreters
 from pathlib import Path
 
 from first_read import first_read
@@ -32,4 +33,5 @@ def application(environ, start_response):
     loads.clear()
     price = prices.get("tea")
     start_response("200 OK", [("Content-Type", "application/json")])
-    return [json.dumps({"worker": os.getpid(), "price": price, "is_cached": not loads, "first_sale": sale}).encode()]
+    place = {"worker": os.getpid(), "interpreter": interpreters.get_current().id}
+    return [json.dumps(place | {"price": price, "is_cached": not loads, "first_sale": sale}).encode()]

@@ -11,23 +11,13 @@ spec:
         overlay.rustyonions.io/sidecar: mesh
     spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
-      # Your own image would contain the program and its packages, and need neither this container nor the volumes.
-      initContainers:
-        - name: install
-          image: docker.io/library/python:3.15-slim
-          command: ["python", "-m", "pip", "install", "--no-cache-dir", "--target", "/tmp/packages", "httptools<1"]
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          volumeMounts:
-            - {name: tmp, mountPath: /tmp}
+      # Your own image would contain the program and the library, and need no volumes.
       containers:
         - name: subscriber
           image: docker.io/library/python:3.15-slim
           command: ["python", "/app/subscriber.py"]
           env:
-            - {name: PYTHONPATH, value: "/library:/tmp/packages"}
+            - {name: PYTHONPATH, value: /library}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -35,11 +25,9 @@ spec:
           volumeMounts:
             - {name: app, mountPath: /app}
             - {name: library, mountPath: /library/rustyonions_overlay}
-            - {name: tmp, mountPath: /tmp}
       volumes:
         - {name: app, configMap: {name: python-example}}
         - {name: library, configMap: {name: overlay-python}}
-        - {name: tmp, emptyDir: {}}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -54,23 +42,13 @@ spec:
         overlay.rustyonions.io/sidecar: mesh
     spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
-      # Your own image would contain the program and its packages, and need neither this container nor the volumes.
-      initContainers:
-        - name: install
-          image: docker.io/library/python:3.15-slim
-          command: ["python", "-m", "pip", "install", "--no-cache-dir", "--target", "/tmp/packages", "httptools<1"]
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          volumeMounts:
-            - {name: tmp, mountPath: /tmp}
+      # Your own image would contain the program and the library, and need no volumes.
       containers:
         - name: publisher
           image: docker.io/library/python:3.15-slim
           command: ["python", "/app/publisher.py"]
           env:
-            - {name: PYTHONPATH, value: "/library:/tmp/packages"}
+            - {name: PYTHONPATH, value: /library}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -78,8 +56,6 @@ spec:
           volumeMounts:
             - {name: app, mountPath: /app}
             - {name: library, mountPath: /library/rustyonions_overlay}
-            - {name: tmp, mountPath: /tmp}
       volumes:
         - {name: app, configMap: {name: python-example}}
         - {name: library, configMap: {name: overlay-python}}
-        - {name: tmp, emptyDir: {}}

@@ -4,8 +4,9 @@ import contextlib
 import ssl
 import time
 
-from ._http import Address, Response, ResponseReader
+from ._http import Address, Response
 from ._process import delaying_forks
+from ._reader import ResponseReader
 from ._tcp import LARGE_READ, SMALL_READ, Socket
 
 

@@ -6,7 +6,7 @@ from functools import partial
 
 from ._connection import Event
 from ._process import start_thread
-from ._sidecar import Sidecar
+from ._sidecar import OverlayError, Sidecar
 from ._values import Answer, get_request, read_answer
 
 # The sidecar has 16 turns for all downloads of its pod.
@@ -54,18 +54,19 @@ def download(sidecar: Sidecar, keys: Sequence[str], timeout: float) -> Results:
     """
     results: Results = {}
 
-    def read(key: str) -> None:
+    def read(key: str, caught: type[Exception]) -> None:
         try:
             results[key] = read_answer(sidecar.send(get_request(key, timeout * len(keys))))
-        except Exception as error:
+        except caught as error:
             results[key] = error
 
-    threads = {key: start_thread("overlay-download", partial(read, key), daemon=True) for key in keys[1:]}
+    threads = {key: start_thread("overlay-download", partial(read, key, Exception), daemon=True) for key in keys[1:]}
     for key in keys:
         if thread := threads.get(key):
             thread.join()
         else:
-            read(key)
+            # Another exception may be a signal handler's, and must not wait for the threads.
+            read(key, OverlayError)
     return results
 
 

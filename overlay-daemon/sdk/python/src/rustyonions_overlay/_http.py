@@ -1,12 +1,10 @@
-"""HTTP/1.1 as the sidecar speaks it, without I/O."""
+"""The address, requests and responses of HTTP/1.1, without I/O."""
 
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote, urljoin, urlsplit
-
-from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 
@@ -58,68 +56,3 @@ class Response:
 
     def json(self) -> Any:
         return json.loads(self.content.decode())
-
-
-class ResponseReader:
-    """Parses the responses of one connection, one at a time. httptools calls the methods that begin with `on_`."""
-
-    def __init__(self) -> None:
-        self._parser = HttpResponseParser(self)
-        self._body: list[bytes] = []
-        self.expect_response()
-
-    def expect_response(self) -> None:
-        self.response = Response(0)
-        self.has_head = False
-        self.is_complete = False
-        # Whether the connection may have another request, once the response is complete.
-        self.is_reusable = False
-
-    def feed(self, data: bytes) -> None:
-        try:
-            self._parser.feed_data(data)
-        except (HttpParserError, HttpParserUpgrade) as error:
-            raise ConnectionError(f"the answer is not HTTP/1.1: {error}") from None
-
-    def feed_end(self) -> None:
-        """Call it when the other side has closed the connection. Only that ends a body that has no framing."""
-        headers = self.response.headers
-        is_unframed = self.has_head and "Content-Length" not in headers and "Transfer-Encoding" not in headers
-        if not (self.is_complete or is_unframed):
-            raise ConnectionError("the sidecar has closed the connection")
-        self.is_complete = True
-        self.is_reusable = False
-
-    def take_body(self) -> bytes:
-        """Returns what has arrived of the body since the last call."""
-        body = b"".join(self._body)
-        self._body.clear()
-        return body
-
-    def on_message_begin(self) -> None:
-        if self.is_complete:
-            raise ConnectionError("a response has no request")
-
-    def on_status(self, phrase: bytes) -> None:
-        self.response.reason_phrase += phrase.decode("utf-8", "replace")
-
-    def on_header(self, name: bytes, value: bytes) -> None:
-        headers = self.response.headers
-        title = name.title().decode()
-        text = value.decode("utf-8", "replace").rstrip()
-        headers[title] = f"{headers[title]}\n{text}" if title in headers else text
-
-    def on_headers_complete(self) -> None:
-        self.response.status_code = self._parser.get_status_code()
-        self.is_reusable = self._parser.should_keep_alive()
-        # An interim response, such as 100 Continue, precedes the real one.
-        self.has_head = self.response.status_code >= 200
-
-    def on_body(self, data: bytes) -> None:
-        self._body.append(data)
-
-    def on_message_complete(self) -> None:
-        if self.has_head:
-            self.is_complete = True
-        else:
-            self.expect_response()

@@ -5,6 +5,7 @@ import time
 from collections import deque
 
 from ._channel import Channel
+from ._signals import raise_if_foreign
 from ._tcp import LARGE_READ, SMALL_READ
 
 # A reader is current for so long after the stamp of its last line, and reconnects after so long without a byte. The
@@ -79,6 +80,7 @@ class Inbox:
             try:
                 data = self._channel.socket.receive_now(LARGE_READ)
             except OSError as error:
+                raise_if_foreign(error)
                 self.end = error
                 break
             if data is None:
@@ -105,11 +107,20 @@ class Inbox:
     def _add(self, data: bytes) -> None:
         """Takes what a read has returned."""
         try:
+            self._feed(data)
+            # The lines that came before an error still count.
+            self._take_body()
+        except BaseException:
+            # The application may read on after its signal handler has raised, and some of the data is lost.
+            self.end = ConnectionError("a read was interrupted")
+            raise
+
+    def _feed(self, data: bytes) -> None:
+        try:
             self._channel.feed(data)
         except OSError as error:
+            raise_if_foreign(error)
             self.end = error
-        # The lines that came before an error still count.
-        self._take_body()
 
     def _take_body(self) -> None:
         reader = self._channel.reader

@@ -1,12 +1,12 @@
 """The connections that one client has in one process."""
 
-import contextlib
 import ssl
 import time
 from collections import deque
 
 from ._channel import Channel
 from ._http import Address
+from ._signals import raise_if_foreign
 from ._tcp import Endpoint, Socket
 
 _MAX_IDLE = 16
@@ -39,8 +39,10 @@ class Pool:
         # An address that never answers must leave time for the next.
         for endpoint in first:
             now = time.monotonic()
-            with contextlib.suppress(OSError):
+            try:
                 return await self._open(endpoint, now + (deadline - now) / 2, deadline)
+            except OSError as error:
+                raise_if_foreign(error)
         return await self._open(last, deadline, deadline)
 
     def put_back(self, channel: Channel) -> None:
@@ -101,5 +103,6 @@ def _is_fresh(channel: Channel) -> bool:
     # All that can arrive on an idle connection is its end.
     try:
         return channel.socket.receive_now(1) is None
-    except OSError:
+    except OSError as error:
+        raise_if_foreign(error)
         return False

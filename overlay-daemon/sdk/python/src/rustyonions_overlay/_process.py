@@ -41,7 +41,8 @@ class _Process:
     gate: threading.RLock = field(default_factory=lambda: threading.RLock())
     # Each running section holds its own lock. All locks are reentrant, since a log handler may fork.
     sections: set[threading.RLock] = field(default_factory=set)
-    sockets: weakref.WeakSet[socket.socket] = field(default_factory=weakref.WeakSet)
+    # A WeakSet runs Python code when a socket is freed, and what a signal handler raises there is lost.
+    sockets: set[weakref.ref[socket.socket]] = field(default_factory=set)
 
 
 _process = PerProcess(_Process)
@@ -70,7 +71,8 @@ def hide_from_children(connection: socket.socket) -> None:
 
     Under gevent and eventlet, threads are greenlets, and go on in a child. They would read what the parent waits for.
     """
-    _process.get().sockets.add(connection)
+    sockets = _process.get().sockets
+    sockets.add(weakref.ref(connection, sockets.discard))
 
 
 def _before_fork() -> None:
@@ -89,7 +91,8 @@ def _after_fork_in_parent() -> None:
 
 def _after_fork_in_child() -> None:
     parent: _Process | None = vars(_forking).pop("parent", None)
-    descriptors = [connection.fileno() for connection in parent.sockets] if parent else []
+    references = parent.sockets.copy() if parent else ()
+    descriptors = [connection.fileno() for reference in references if (connection := reference())]
     if not descriptors:
         return
     # A pipe without a writer takes each socket's place, and wakes whoever waits for it. If we closed the descriptor,
@@ -108,8 +111,14 @@ if hasattr(os, "register_at_fork"):
 
 def warn(text: str, error: BaseException | None = None) -> None:
     """Logs a warning, or an error with its traceback."""
-    with delaying_forks():
-        log.log(logging.ERROR if error else logging.WARNING, "%s", text, exc_info=error)
+    try:
+        with delaying_forks():
+            log.log(logging.ERROR if error else logging.WARNING, "%s", text, exc_info=error)
+    except Exception:
+        # A broken filter or handler of the application must not end the thread that warns. In the main thread, this may
+        # be a signal handler's exception.
+        if threading.current_thread() is threading.main_thread():
+            raise
 
 
 class LibraryThread(threading.Thread):

@@ -1,7 +1,6 @@
 """Sends requests to the sidecar, and repeats them where that is safe."""
 
 import asyncio
-import contextlib
 import math
 import os
 import re
@@ -18,6 +17,7 @@ from ._connection import AsyncConnection, AsyncHttpConnection, HttpConnection, S
 from ._http import Address, Response
 from ._pool import Pool
 from ._process import PerProcess, warn
+from ._signals import raise_if_foreign
 from ._tcp import AsyncSocket, BlockingSocket, complete
 from ._token import Token, TokenError
 
@@ -134,9 +134,7 @@ class Sidecar:
         if len(self._warned) >= 64:
             self._warned.clear()
         self._warned[text] = time.monotonic() + _WARNING_INTERVAL
-        # A broken filter or handler of the application must not end the thread that warns.
-        with contextlib.suppress(Exception):
-            warn(text, error)
+        warn(text, error)
 
     def read_json(self, response: Response) -> dict[str, Any]:
         """Returns the members of an answer, and logs its warnings."""
@@ -248,6 +246,7 @@ class _Attempts:
             answer = await self._exchange(pool, self._encode(), min(deadline, self._deadline))
             pause = self._handle_response(answer.response)
         except OSError as error:
+            raise_if_foreign(error)
             return self._handle_no_answer(error)
         return answer if pause is None else pause
 

@@ -15,6 +15,7 @@ from typing import Any, Self
 from ._connection import BROKEN, AsyncConnection, Connection, Event, SyncConnection
 from ._encoding import PACK, duration, repeated
 from ._sidecar import REFUSAL_PAUSE, RETRY_PAUSE, ForkError, OverlayError, Request, Sidecar
+from ._signals import raise_if_foreign
 from ._stream import doubt_of, reconnect_warning, stream_request
 
 POSITION = "io.rustyonions.overlay.position"
@@ -156,6 +157,7 @@ class _BaseSubscription[C: Connection](ABC):
 
     def _handle_error(self, error: Exception) -> float:
         """Returns the pause before the next connection, or raises the error if none can succeed."""
+        raise_if_foreign(error)
         self._is_broken = True
         if self._connection:
             self._connection.expire()

@@ -5,17 +5,17 @@ suspend, and a thread runs them with `complete`. Neither has a buffer: bytes tha
 """
 
 import asyncio
-import contextlib
 import ipaddress
 import os
 import socket
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 from ._process import delaying_forks, hide_from_children
+from ._signals import raise_if_foreign
 
 # The address family, and the address in that family's form.
 type Endpoint = tuple[int, Any]
@@ -27,6 +27,8 @@ LARGE_READ = 256 << 10
 _LONGEST_STEP = 30.0
 # After an event loop was blocked, its timers may run before it reads the sockets. It gets so many turns to do that.
 _GRACE_TURNS = 3
+# The timers of gevent and eventlet may be so many seconds early.
+_TIMER_ERROR = 0.005
 
 
 def complete[T](coroutine: Coroutine[Any, Any, T]) -> T:
@@ -61,7 +63,7 @@ def _look_up(host: str, port: int) -> list[Endpoint]:
 
 
 class Socket(ABC):
-    """It has one user at a time, but any thread may interrupt it. Each wait raises TimeoutError at its deadline."""
+    """It has one user at a time, but any thread may interrupt it. Each wait fails at its deadline."""
 
     def __init__(self, family: int) -> None:
         self._socket = socket.socket(family, socket.SOCK_STREAM)
@@ -103,8 +105,11 @@ class Socket(ABC):
     def interrupt(self) -> None:
         """Ends the connection, and so wakes its user."""
         if self._pid == os.getpid():
-            with self._closing, contextlib.suppress(OSError):
-                self._socket.shutdown(socket.SHUT_RDWR)
+            try:
+                with self._closing:
+                    self._socket.shutdown(socket.SHUT_RDWR)
+            except OSError as error:
+                raise_if_foreign(error)
 
     def close(self) -> None:
         if self._pid == os.getpid():
@@ -127,21 +132,25 @@ class Socket(ABC):
 
 class BlockingSocket(Socket):
     async def connect(self, address: Any, deadline: float) -> None:
-        self._socket.settimeout(_seconds_until(deadline))
-        self._socket.connect(address)
-        self._socket.setblocking(False)
+        self._call_until(deadline, self._socket.connect, address)
 
     async def receive(self, size: int, deadline: float) -> bytes:
-        self._socket.settimeout(_seconds_until(deadline))
-        try:
-            return self._socket.recv(size)
-        finally:
-            self._socket.setblocking(False)
+        return self._call_until(deadline, self._socket.recv, size)
 
     async def _send_all(self, data: memoryview, deadline: float) -> None:
-        self._socket.settimeout(_seconds_until(deadline))
+        self._call_until(deadline, self._socket.sendall, data)
+
+    def _call_until[A, T](self, deadline: float, call: Callable[[A], T], argument: A) -> T:
+        seconds = _seconds_until(deadline)
+        began = time.monotonic()
+        self._socket.settimeout(seconds)
         try:
-            self._socket.sendall(data)
+            return call(argument)
+        except TimeoutError:
+            # An earlier one is a signal handler's.
+            if time.monotonic() - began < seconds - _TIMER_ERROR:
+                raise
+            raise ConnectionError("timed out") from None
         finally:
             self._socket.setblocking(False)
 
@@ -187,12 +196,13 @@ class AsyncSocket(Socket):
             result = await step
             if not self._has_timed_out:
                 return result
-        except OSError:
+        except OSError as error:
+            raise_if_foreign(error)
             if not self._has_timed_out:
                 raise
         finally:
             self._alarm.cancel()
-        raise TimeoutError("timed out")
+        raise ConnectionError("timed out")
 
     def _time_out(self, turns: int) -> None:
         if turns:
@@ -203,9 +213,11 @@ class AsyncSocket(Socket):
 
 
 async def _cancel_at[T](deadline: float, step: Awaitable[T]) -> T:
+    limit = asyncio.timeout(_seconds_until(deadline))
     try:
-        async with asyncio.timeout(_seconds_until(deadline)):
+        async with limit:
             return await step
     except TimeoutError:
-        # That of asyncio has no message.
-        raise TimeoutError("timed out") from None
+        if not limit.expired():
+            raise
+        raise ConnectionError("timed out") from None

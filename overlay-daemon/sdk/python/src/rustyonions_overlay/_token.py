@@ -3,11 +3,13 @@
 import os
 import re
 
+from ._signals import raise_if_foreign
+
 # The sidecar takes no longer header.
 _MAX_BYTES = 64 << 10
 
 
-class TokenError(OSError):
+class TokenError(ConnectionError):
     """There is no usable token. The request is repeated, because the file may yet be written."""
 
 
@@ -35,6 +37,7 @@ class Token:
             finally:
                 os.close(descriptor)
         except OSError as error:
+            raise_if_foreign(error)
             # The error of a read doesn't name the file.
             error.filename = os.fspath(self._file)
             raise TokenError(f"cannot read the token file: {error}") from None

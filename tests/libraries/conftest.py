@@ -20,7 +20,7 @@ from relay import Relay
 LIBRARY = {"PYTHONPATH": str(INSTALLED / "python"), "PYTHONFAULTHANDLER": "1"}
 FILES_FOR_RUST = {
     f"test_{subject}.py"
-    for subject in ["cache", "get_many", "heartbeats", "invalidate", "loads", "nesting", "outage", "wait"]
+    for subject in ["cache", "get_many", "heartbeats", "invalidate", "loads", "nesting", "outage", "sleep", "wait"]
 }
 OTHER_TESTS_FOR_RUST = {
     "test_a_missing_variable_does_not_choose_it",

@@ -16,13 +16,6 @@ const maxLag = 5 * time.Second
 
 var errConnectionClosed = errors.New("the connection is closed")
 
-// An instant is a time on the monotonic clock. Unlike a [time.Time], it fits into an atomic, and takes one read of a clock.
-type instant = time.Duration
-
-var origin = time.Now()
-
-func now() instant { return time.Since(origin) }
-
 type line struct {
 	text  []byte
 	stamp instant

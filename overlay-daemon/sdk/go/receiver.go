@@ -70,7 +70,13 @@ func receive(c *connection, answer httpResponse, hangUp func()) {
 	defer timer.Stop()
 	lines := bufio.NewScanner(timedReader{answer.Body, timer})
 	lines.Buffer(make([]byte, 32<<10), maxLineBytes)
+	sleptBefore := slept()
 	for lines.Scan() {
+		// The timer counts no sleep. This line would renew the deadline before its doubt is handled.
+		if slept()-sleptBefore >= silence {
+			c.end(errors.New("the machine has slept"))
+			return
+		}
 		c.push(bytes.Clone(lines.Bytes()), answer.stamp())
 		c.waitForRoom(maxReadAhead)
 	}

@@ -325,6 +325,8 @@ func run(ctx context.Context, c command) (result any, err error) {
 		cancel.(context.CancelFunc)()
 	case "set_pause":
 		pause.Store(int64(seconds(c.Seconds)))
+	case "move_wall_clock":
+		moveWallClock(seconds(c.Seconds))
 	case "together":
 		return together(ctx, c.Calls)
 	case "publish":

@@ -3,8 +3,10 @@
 import assert from "node:assert/strict";
 import { Client } from "@rustyonions/overlay";
 
-let now = 0;
+let now = performance.now();
+const origin = Date.now() - now;
 globalThis.performance.now = () => now;
+Date.now = () => origin + now;
 
 const client = Client.inMemory();
 let row = "old";

@@ -3,7 +3,7 @@
 import time
 
 now = time.monotonic()
-time.monotonic = lambda: now
+time.monotonic = time.time = lambda: now
 
 from rustyonions_overlay import Client  # noqa: E402
 

@@ -15,9 +15,11 @@ const STEPS = 300;
 const situations = {};
 const count = (situation, times = 1) => (situations[situation] = (situations[situation] ?? 0) + times);
 
-let now = 0;
+let now = Math.ceil(performance.now());
+const origin = Date.now() - now;
 const timers = new Set();
 globalThis.performance.now = () => now;
+Date.now = () => origin + now;
 globalThis.clearTimeout = (timer) => timers.delete(timer);
 globalThis.setTimeout = (callback, delay) => {
   const timer = { callback, due: now + delay };

@@ -1,6 +1,7 @@
 // A read-through cache whose keys are dropped by messages.
 
 import { inspect, types } from "node:util";
+import { clock } from "./clock.js";
 import type { Connection } from "./connection.js";
 import { matches, wellFormed } from "./encoding.js";
 import { OverlayError } from "./error.js";
@@ -125,12 +126,12 @@ export class Cache<V> {
 
   /** Whether the cache is in use. While it is not, reads go to the loader. */
   get current(): boolean {
-    return this.#isCurrentAt(performance.now());
+    return this.#isCurrentAt(clock.now());
   }
 
   /** Why the cache is not current, such as "disconnected" or "no_relay". Undefined if it is current. */
   get reason(): string | undefined {
-    return this.#stream.reason ?? (performance.now() < this.#vouchedUntil ? undefined : "no_relay");
+    return this.#stream.reason ?? (clock.now() < this.#vouchedUntil ? undefined : "no_relay");
   }
 
   /** A snapshot of the counts. */
@@ -152,7 +153,7 @@ export class Cache<V> {
   get(key: string): Promise<V> {
     // With another type, no message could ever name the key.
     if (typeof key !== "string") return Promise.reject(new TypeError("the keys of a cache are strings"));
-    const now = performance.now();
+    const now = clock.now();
     return this.#hit(key, now) ?? this.#miss(this.#flightFor(key, now));
   }
 
@@ -171,7 +172,7 @@ export class Cache<V> {
       return result;
     }
 
-    const now = performance.now();
+    const now = clock.now();
     const found = new Map(asked.map((key) => [key, this.#hit(key, now) ?? this.#flightFor(key, now)]));
     const flights = [...found.values()].filter((each) => each instanceof Flight);
     const loaded = await read(this.#store, flights, async (own) => checkValues(await loadMany(own)));
@@ -286,7 +287,7 @@ export class Cache<V> {
   }
 
   #checkRelay(event: CloudEvent, connection: Connection<CloudEvent>): void {
-    const now = performance.now();
+    const now = clock.now();
     // The next heartbeat may be an old one, from a frozen sidecar or a healed cut, and must revive nothing.
     if (now >= this.#vouchedUntil) this.#store.drop(ALL);
     if (isHeartbeat(event.datacontenttype) && connection.isCurrentAt(now))

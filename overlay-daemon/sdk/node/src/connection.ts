@@ -5,6 +5,7 @@
 // so it then has everything up to the stamp.
 
 import type { IncomingHttpHeaders } from "node:http";
+import { clock } from "./clock.js";
 
 /** A reader is current while it has all that the sidecar wrote more than so many milliseconds ago. */
 const MAX_LAG = 5_000;
@@ -64,7 +65,7 @@ export class Connection<Event> {
   }
 
   get isOverdue(): boolean {
-    return performance.now() >= this.#deadline;
+    return clock.now() >= this.#deadline;
   }
 
   /** Why the connection is not current, for an error's text. */
@@ -125,7 +126,7 @@ export class Connection<Event> {
   }
 
   #renew(stamp: number): void {
-    const now = performance.now();
+    const now = clock.now();
     if (now >= this.#deadline) this.#lapsedAt ??= now;
     if (this.#lapsedAt !== undefined && stamp < this.#lapsedAt) return;
     this.#lapsedAt = undefined;

@@ -1,5 +1,7 @@
 // The overlapping loads of one key, and the callers that wait for them.
 
+import { clock } from "./clock.js";
+
 /** After so many milliseconds, a load may be stuck, perhaps on something that a waiter holds. */
 const SLOW_LOAD = 1_000;
 
@@ -38,7 +40,7 @@ export interface Load {
  */
 export class Flight<V> {
   readonly key: string;
-  readonly began = performance.now();
+  readonly began = clock.now();
   readonly #slot: Slot<V>;
   readonly #waiters: Turn<V>[] = [];
   /** The callers that load, or have been released to do so. */
@@ -91,7 +93,7 @@ export class Flight<V> {
   begin(): Load {
     // A bypassing load may see a newer value than the cache has or gets meanwhile, and no read may go back to that.
     if (this.#slot.isBypass) this.#slot.drop();
-    return { number: this.#loadsBegun++, began: performance.now(), beganAttached: this.#slot.isAttached() };
+    return { number: this.#loadsBegun++, began: clock.now(), beganAttached: this.#slot.isAttached() };
   }
 
   /** Returns the value that the caller of this load gets. */
@@ -114,7 +116,7 @@ export class Flight<V> {
   }
 
   #armTimer(): void {
-    const remaining = this.#newestBegan + SLOW_LOAD - performance.now();
+    const remaining = this.#newestBegan + SLOW_LOAD - clock.now();
     this.#timer ??= setTimeout(() => this.#releaseOne(), Math.max(remaining, 0));
   }
 
@@ -141,7 +143,7 @@ export class Flight<V> {
   #release(turn: Turn<V>): void {
     this.#isHeld = false;
     this.#loaders++;
-    this.#newestBegan = performance.now();
+    this.#newestBegan = clock.now();
     turn.release();
   }
 

@@ -3,6 +3,7 @@
 import type { IncomingMessage } from "node:http";
 import { StringDecoder } from "node:string_decoder";
 import { setImmediate as nextTurn } from "node:timers/promises";
+import { clock } from "./clock.js";
 import { Connection, type Source } from "./connection.js";
 
 /** The sidecar sends a line at least each second. After so many milliseconds without a byte, the connection ends. */
@@ -36,6 +37,7 @@ export class Receiver<Event> implements Source {
   readonly #response: IncomingMessage;
   readonly #decoder = new StringDecoder("utf8");
   readonly #silence = setTimeout(() => void this.#checkSilence(), SILENCE);
+  readonly #slept = clock.slept();
   #partial = "";
   #receivedBytes = 0;
   /** All that the sidecar wrote before this time has arrived. */
@@ -75,6 +77,8 @@ export class Receiver<Event> implements Source {
   }
 
   #receive(chunk: Buffer): void {
+    // The timer counts no sleep. The next line would renew the deadline before its doubt is handled.
+    if (clock.slept() - this.#slept >= SILENCE) return this.connection.end(new Error("the machine has slept"));
     this.#receivedBytes += chunk.length;
     this.#silence.refresh();
     const lines = this.#decoder.write(chunk).split("\n");
@@ -97,7 +101,7 @@ export class Receiver<Event> implements Source {
     const drains: number[] = [];
     let bytes;
     do {
-      const began = performance.now();
+      const began = clock.now();
       const receivedBefore = this.#receivedBytes;
       this.#wasPaused = this.#response.isPaused();
       await nextTurn();

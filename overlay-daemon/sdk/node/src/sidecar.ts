@@ -5,6 +5,7 @@ import { readFileSync } from "node:fs";
 import * as http from "node:http";
 import * as https from "node:https";
 import { urlToHttpOptions } from "node:url";
+import { clock } from "./clock.js";
 import type { Connection } from "./connection.js";
 import { describe, OverlayError } from "./error.js";
 import { Receiver } from "./receiver.js";
@@ -147,7 +148,7 @@ export class Sidecar extends Transport {
     attempt: { isConnected: boolean; deadline: number },
   ): Promise<HttpResponse> {
     request.signal?.throwIfAborted();
-    const sentAt = performance.now();
+    const sentAt = clock.now();
     const path = this.#url.pathname.replace(/\/+$/, "") + request.path;
     const outgoing = this.#protocol.request({
       hostname: this.#hostname,
@@ -164,7 +165,7 @@ export class Sidecar extends Transport {
     };
     // These requests may have no deadline, and must not hang on one connection for ever.
     const longest = request.isStream || request.isBackground ? TIMEOUT : MAX_TIMER;
-    const timer = setTimeout(abort, Math.max(Math.min(attempt.deadline - sentAt, longest), 1));
+    const timer = setTimeout(abort, Math.max(Math.min(attempt.deadline - performance.now(), longest), 1));
     if (request.isBackground) timer.unref();
     request.signal?.addEventListener("abort", abort);
     outgoing.on("socket", (socket) => {

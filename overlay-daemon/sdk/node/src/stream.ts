@@ -1,5 +1,6 @@
 // A subscription or watch, across all its connections.
 
+import { clock } from "./clock.js";
 import type { Connection } from "./connection.js";
 import { describe, OverlayError } from "./error.js";
 import type { CallOptions } from "./options.js";
@@ -49,7 +50,7 @@ export class Stream<Event> {
   }
 
   get current(): boolean {
-    return this.isCurrentAt(performance.now());
+    return this.isCurrentAt(clock.now());
   }
 
   isCurrentAt(now: number): boolean {

@@ -2,8 +2,8 @@
 
 import contextlib
 import ssl
-import time
 
+from . import _clock
 from ._http import Address, Response
 from ._process import delaying_forks
 from ._reader import ResponseReader
@@ -54,7 +54,7 @@ class Channel:
     def __init__(self, socket: Socket) -> None:
         self.socket = socket
         self.reader = ResponseReader()
-        self.last_used = time.monotonic()
+        self.last_used = _clock.now()
         self._tls: _Tls | None = None
 
     async def start_tls(self, context: ssl.SSLContext, address: Address, deadline: float) -> None:
@@ -75,7 +75,7 @@ class Channel:
             return head
         while not reader.is_complete:
             self.feed(await self.socket.receive(LARGE_READ, deadline))
-        self.last_used = time.monotonic()
+        self.last_used = _clock.now()
         # The reader keeps its head while the channel is idle, so the body goes into a copy.
         return Response(head.status_code, head.headers, reader.take_body(), head.reason_phrase)
 

@@ -2,11 +2,11 @@
 
 import json
 import os
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from typing import Any
 
+from . import _clock
 from ._channel import Channel
 from ._inbox import SILENCE, Inbox
 from ._tcp import complete
@@ -27,7 +27,7 @@ class Connection:
         # The same in a word, such as "partition". Only position events change it.
         self.reason = None if self.doubt is None else "behind"
         self.has_ended = False
-        # The monotonic time. A cache hit reads only this, so it sums up the other members.
+        # A time of `_clock`. A cache hit reads only this, so it sums up the other members.
         self.current_until = 0.0
         self._pid = os.getpid()
         self._renew(deadline)
@@ -38,11 +38,11 @@ class Connection:
 
     @property
     def current(self) -> bool:
-        return time.monotonic() < self.current_until and not self.is_inherited
+        return _clock.now() < self.current_until and not self.is_inherited
 
     @property
     def is_overdue(self) -> bool:
-        return time.monotonic() >= self._deadline
+        return _clock.now() >= self._deadline
 
     def set_doubt(self, doubt: str | None) -> None:
         self.doubt = doubt
@@ -112,7 +112,7 @@ class _Lines(Connection):
         event: Event = json.loads(line)
         if self._inbox.end:
             self.expire()
-        if self._lapsed_at is None and (now := time.monotonic()) >= self._deadline:
+        if self._lapsed_at is None and (now := _clock.now()) >= self._deadline:
             self._lapsed_at = now
         if self._lapsed_at is None or stamp >= self._lapsed_at:
             self._lapsed_at = None

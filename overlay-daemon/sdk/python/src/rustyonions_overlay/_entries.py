@@ -3,6 +3,7 @@
 import math
 from time import monotonic
 
+from . import _clock
 from ._connection import Connection, Event
 from ._flight import Entry
 from ._nesting import enclosing_loaders
@@ -38,11 +39,11 @@ class Entries[V](Follower):
 
     @property
     def current(self) -> bool:
-        return super().current and monotonic() < self._vouched_until
+        return super().current and _clock.now() < self._vouched_until
 
     @property
     def reason(self) -> str | None:
-        return super().reason or (None if monotonic() < self._vouched_until else "no_relay")
+        return super().reason or (None if _clock.now() < self._vouched_until else "no_relay")
 
     def _why_not_current(self) -> str:
         if self.reason == "no_relay":
@@ -77,7 +78,7 @@ class Entries[V](Follower):
         self._position = event["overlayposition"]
 
     def _check_relay(self, event: Event, connection: Connection) -> None:
-        now = monotonic()
+        now = _clock.now()
         # The next heartbeat may be an old one, from a frozen sidecar or a healed cut, and must revive nothing.
         if now >= self._vouched_until:
             self.store.drop(None)
@@ -94,7 +95,10 @@ class Entries[V](Follower):
             )
 
     def hit(self, key: str) -> Entry[V] | None:
+        # A call of `_clock.now` for each hit would cost too much.
         now = monotonic()
+        compare_at, asleep, _ = _clock.state
+        now = now + asleep if now < compare_at else _clock.now()
         if now >= self.connection.current_until or now >= self._vouched_until:
             return None
         store = self.store

@@ -2,8 +2,8 @@
 
 from collections import OrderedDict
 from dataclasses import dataclass, field
-from time import monotonic
 
+from . import _clock
 from ._waiting import Wake
 
 # When the newest load of a key has taken so long, one waiter starts another: it may hold what the loader needs.
@@ -62,7 +62,7 @@ class Flight[V]:
     def stop_holding(self) -> None:
         if self.is_held:
             self.is_held = False
-            self.takeover_at = monotonic()
+            self.takeover_at = _clock.now()
             self._wake_oldest()
 
     def turn(self, waiter: Waiter[V]) -> float:
@@ -80,7 +80,7 @@ class Flight[V]:
             self._wake_oldest()
 
     def begin(self) -> Load[V]:
-        load = Load(self, monotonic())
+        load = Load(self, _clock.now())
         self.loads[load] = None
         self.takeover_at = load.began + _TAKEOVER
         self.has_begun = True
@@ -97,7 +97,7 @@ class Flight[V]:
         del self.loads[load]
         if self.first_success:
             return
-        self.takeover_at = next(reversed(self.loads)).began + _TAKEOVER if self.loads else monotonic()
+        self.takeover_at = next(reversed(self.loads)).began + _TAKEOVER if self.loads else _clock.now()
         if not has_failed:
             self._wake_oldest()
             return

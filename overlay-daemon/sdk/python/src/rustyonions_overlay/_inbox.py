@@ -4,6 +4,7 @@ import itertools
 import time
 from collections import deque
 
+from . import _clock
 from ._channel import Channel
 from ._signals import raise_if_foreign
 from ._tcp import LARGE_READ, SMALL_READ
@@ -45,6 +46,7 @@ class Inbox:
         # When the last rounds have emptied the socket, if all of them have.
         self._drains: deque[float] = deque(maxlen=_DRAINS)
         self._read_ahead_at = 0.0
+        self._slept = _clock.slept()
         # Lines may have come together with the response's head.
         self._take_body()
 
@@ -76,7 +78,7 @@ class Inbox:
                 self._drains.clear()
                 break
             # This thread may lose the processor at any point, so the time must be from before the read.
-            now = time.monotonic()
+            now = _clock.now()
             try:
                 data = self._channel.socket.receive_now(LARGE_READ)
             except OSError as error:
@@ -116,6 +118,10 @@ class Inbox:
             raise
 
     def _feed(self, data: bytes) -> None:
+        # The socket's timeout counts no sleep. The next line would renew the deadline before its doubt is handled.
+        if _clock.slept() - self._slept >= SILENCE:
+            self.end = ConnectionError("the machine has slept")
+            return
         try:
             self._channel.feed(data)
         except OSError as error:

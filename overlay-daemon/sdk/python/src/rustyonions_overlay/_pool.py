@@ -4,6 +4,7 @@ import ssl
 import time
 from collections import deque
 
+from . import _clock
 from ._channel import Channel
 from ._http import Address
 from ._signals import raise_if_foreign
@@ -98,7 +99,7 @@ class Pool:
 
 
 def _is_fresh(channel: Channel) -> bool:
-    if time.monotonic() > channel.last_used + _MAX_IDLE_TIME or not channel.socket.is_usable_here:
+    if _clock.now() > channel.last_used + _MAX_IDLE_TIME or not channel.socket.is_usable_here:
         return False
     # All that can arrive on an idle connection is its end.
     try:

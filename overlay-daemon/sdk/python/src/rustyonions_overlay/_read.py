@@ -3,9 +3,9 @@
 import math
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
-from time import monotonic
 from typing import Self
 
+from . import _clock
 from ._flight import Entry, Load, Waiter
 from ._nesting import Loader, running_loaders, within
 from ._store import Store
@@ -21,7 +21,7 @@ class Read[V]:
     def __init__(self, store: Store[V], keys: list[str]) -> None:
         self.found: dict[str, V] = {}
         self._store = store
-        self._asked = monotonic()
+        self._asked = _clock.now()
         self._is_fresh = store.needs_fresh_load()
         self._own_loaders = [loader for loader in running_loaders() if loader.store is store]
         # Each key that is not finished is in one of these.
@@ -61,7 +61,7 @@ class Read[V]:
                     self._store.counts.loads += bool(self._loads)
                     return list(self._loads)
                 self._wake = wake
-            yield next_turn - monotonic()
+            yield next_turn - _clock.now()
 
     def loading(self) -> AbstractContextManager[None]:
         return within(Loader(self._store, set(self._loads)))
@@ -108,7 +108,7 @@ class Read[V]:
         """Returns the waiter's turn if it goes on waiting."""
         flight = waiter.flight
         success = flight.first_success
-        if not success and (turn := flight.turn(waiter)) > monotonic():
+        if not success and (turn := flight.turn(waiter)) > _clock.now():
             return turn
         if success and self._asked < success.expires:
             self.found[flight.key] = success.value

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Any, Protocol
 
+from . import _clock
 from ._channel import Channel
 from ._connection import AsyncConnection, AsyncHttpConnection, HttpConnection, SyncConnection
 from ._http import Address, Response
@@ -230,8 +231,8 @@ class _Attempts:
         self.request = _within_limits(request)
         self._is_stream = is_stream
         self._pid = os.getpid()
-        self.last_began = time.monotonic()
-        self._deadline = self.last_began + request.timeout
+        self.last_began = _clock.now()
+        self._deadline = time.monotonic() + request.timeout
         self._idempotency_key = None if request.method == "GET" else request.idempotency_key or new_idempotency_key()
         self._token = ""
         self._maybe_accepted = False
@@ -240,7 +241,7 @@ class _Attempts:
 
     async def make(self, pool: Pool, deadline: float = math.inf) -> _Answer | float:
         """Makes one attempt, which may have a deadline of its own. Returns the answer, or the pause before the next."""
-        self.last_began = time.monotonic()
+        self.last_began = _clock.now()
         self._check_open()
         try:
             answer = await self._exchange(pool, self._encode(), min(deadline, self._deadline))

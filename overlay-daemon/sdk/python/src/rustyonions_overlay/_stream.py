@@ -9,6 +9,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from urllib.parse import urlencode
 
+from . import _clock
 from ._connection import BROKEN, Connection, Event, SyncConnection
 from ._process import LibraryThread, may_leave_threads
 from ._sidecar import REFUSAL_PAUSE, RETRY_PAUSE, OverlayError, Request, Sidecar
@@ -83,13 +84,13 @@ class Follower(ABC):
 
     @property
     def current(self) -> bool:
-        return time.monotonic() < self.connection.current_until
+        return _clock.now() < self.connection.current_until
 
     @property
     def reason(self) -> str | None:
         """Why the stream is not current, in a word."""
         connection = self.connection
-        if time.monotonic() < connection.current_until:
+        if _clock.now() < connection.current_until:
             return None
         if connection.has_ended or not self.has_connected:
             return "disconnected"

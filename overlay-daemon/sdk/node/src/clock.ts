@@ -1,0 +1,31 @@
+// A monotonic clock that also counts the time for which the machine has slept or was paused, in milliseconds.
+//
+// That time shows as a jump of the wall clock. Reading both clocks would slow each cache hit down, so they are compared at
+// most once in a millisecond. The monotonic clock runs for longer than that while a machine falls asleep and wakes.
+
+const COMPARE_EVERY = 1;
+/** The clocks are read one after the other, so their difference always varies a little. */
+const TOLERANCE = 1_000;
+
+const state = { compareAt: performance.now(), asleep: 0, difference: Date.now() - performance.now() };
+
+function now(): number {
+  const running = performance.now();
+  if (running >= state.compareAt) compare(running);
+  return running + state.asleep;
+}
+
+/** The time of all sleeps so far. */
+function slept(): number {
+  now();
+  return state.asleep;
+}
+
+function compare(running: number): void {
+  const difference = Date.now() - running;
+  if (difference - state.difference > TOLERANCE) state.asleep += difference - state.difference;
+  state.difference = difference;
+  state.compareAt = running + COMPARE_EVERY;
+}
+
+export const clock = { now, slept };

@@ -1,5 +1,7 @@
 """`get_many` is `get` for each key, with one call of a loader for those that it must load itself."""
 
+import time
+
 import pytest
 from mesh import DEADLINE, until
 
@@ -51,15 +53,63 @@ def test_without_its_loader_it_gets_each_key(world, language, name):
     assert "no such row" in str(app.failure("cached_many", keys=["a", "absent"]))
 
 
-def test_a_key_that_the_loader_leaves_out_is_absent_and_one_that_it_adds_is_ignored(cache):
+def test_a_key_that_the_loader_leaves_out_is_absent_but_not_for_get_or_later(cache):
     call, batch = begin_batch(cache, ["c", "absent"], "c")
     waiter = start_miss(cache, op="cached", key="absent")
-    batch.value["d"] = "unasked"
     batch.end()
     assert call.result(DEADLINE) == {"c": "new"}
     assert "no such row" in str(waiter.exception(DEADLINE))
     cache.database["absent"] = "inserted"
-    assert cache.call("cached_many", keys=["absent", "d"]) == {"absent": "inserted", "d": "new"}
+    assert cache.call("cached_many", keys=["absent"]) == {"absent": "inserted"}
+
+
+def test_a_key_that_the_loader_adds_to_a_whole_result_is_ignored(cache):
+    call, batch = begin_batch(cache, "c", "c")
+    batch.value["d"] = "unasked"
+    batch.end()
+    assert call.result(DEADLINE) == {"c": "new"}
+    assert cache.lookup("d") == ("new", "database")
+
+
+def test_a_key_in_another_spelling_is_not_taken_for_absent(cache, language):
+    cache.database["ID-1"] = "new"
+    call, batch = begin_batch(cache, ["c", "ID-1"], "c")
+    batch.value["id-1"] = batch.value.pop("ID-1")
+    batch.end()
+    if language == "rust":
+        # Its error is the loader's own type, so it asks the other loader.
+        assert call.result(DEADLINE) == {"c": "new", "ID-1": "new"}
+        message = cache.process.log()
+    else:
+        message = str(call.exception(DEADLINE))
+    assert 'lacks the key "ID-1" and adds "id-1"' in message
+    assert cache.call("cached_many", keys=["ID-1", "id-1"]) == {"ID-1": "new"}
+
+
+@pytest.mark.parametrize("is_current", [True, False], ids=["current", "outage"])
+def test_50_callers_share_the_absence_of_a_row(cache, is_current):
+    cache.call("set_current", is_current=is_current)
+    page = ["c", "d", "deleted"]
+    reads = sum(cache.counts("misses", "bypassed"))
+    batches = cache.hold("deleted")
+    began = time.monotonic()
+    calls = cache.start("together", calls=[{"op": "cached_many", "keys": page}] * 50)
+    until(lambda: batches and sum(cache.counts("misses", "bypassed")) == reads + 50 * len(page))
+    cache.stop_holding("deleted")
+    for batch in batches:
+        batch.end()
+    assert calls.result(DEADLINE) == [{"c": "new", "d": "new"}] * 50
+    # In an outage, they share the next load. One that takes a second is joined by another.
+    assert cache.loads.count("deleted") <= (1 if is_current else 2) + (time.monotonic() - began) < 50
+
+
+def test_after_an_absence_no_read_goes_back_to_the_row_of_a_slower_load(cache):
+    slow_call, slow_batch = begin_batch(cache, "c", "c")
+    del cache.database["c"]
+    assert cache.call("cached_many", keys=["c"]) == {}
+    slow_batch.end()
+    slow_call.result(DEADLINE)
+    assert cache.call("cached_many", keys=["c"]) == {}
 
 
 def test_an_invalidation_discards_only_its_own_key(cache):

@@ -51,8 +51,27 @@ def test_callers_share_the_next_load(app, sidecar, name, cause):
     for load in loads:
         load.end()
     assert calls.result(DEADLINE) == ["second"] * 100
-    assert app.loads.count("hot") <= 2 + 3 * seconds_since(began) < 100
+    assert app.loads.count("hot") <= 2 + seconds_since(began) < 100
     assert app.lookup("hot") == ("second", "database")
+
+
+def test_slow_loads_of_a_key_begin_once_a_second_however_many_callers_come(away):
+    loads = away.hold("hot")
+    began = time.monotonic()
+    calls = []
+
+    def has_five_loads():
+        calls.append(away.start("cached", key="hot"))
+        return len(loads) >= 5
+
+    until(has_five_loads)
+    # A timer may be a millisecond early.
+    assert len(loads) <= 1 + 1.01 * (time.monotonic() - began)
+    away.stop_holding("hot")
+    assert away.call("cached", key="hot") == "first"
+    # That load began after all calls, so it has served those who waited for the slow ones.
+    loaders = {load.caller for load in loads}
+    assert {call.result(DEADLINE) for call in calls if call.id not in loaders} == {"first"}
 
 
 def test_a_caller_shares_no_load_that_has_begun(away):

@@ -39,7 +39,9 @@ def clock(tmp_path, preloaded):
     return WallClock(tmp_path, preloaded)
 
 
-def test_nothing_is_current_after_a_sleep_until_the_sidecar_has_spoken(world, language, sidecar, bystander, clock, name):
+def test_nothing_is_current_after_a_sleep_until_the_sidecar_has_spoken(
+    world, language, sidecar, bystander, clock, name
+):
     app = world.app(language, sidecar, **clock.environment)
     app.fill(name)
     app.call("open_watch", keys=[name])

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -218,6 +219,7 @@ func (c *Cache[V]) GetMany(ctx context.Context, keys ...string) (map[string]V, e
 		return c.getEach(ctx, keys)
 	}
 	r := newRead(&c.store)
+	r.takesAbsences = true
 	began := now()
 	c.store.mu.Lock()
 	access := c.accessAt(ctx, began)
@@ -230,10 +232,29 @@ func (c *Cache[V]) GetMany(ctx context.Context, keys ...string) (map[string]V, e
 		}
 		r.join(c.store.miss(key, began, access))
 	}
-	if err := r.complete(ctx, c.loadMany); err != nil {
+	if err := r.complete(ctx, c.loadChecked); err != nil {
 		return nil, err
 	}
 	return r.found, nil
+}
+
+// loadChecked refuses a result that may have a key in another spelling, since that key would seem to be absent.
+func (c *Cache[V]) loadChecked(ctx context.Context, keys []string) (map[string]V, error) {
+	// The loader may change its slice.
+	values, err := c.loadMany(ctx, slices.Clone(keys))
+	if err != nil {
+		return nil, err
+	}
+	lacking := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { _, exists := values[key]; return exists })
+	if len(lacking) == 0 || len(values)+len(lacking) == len(keys) {
+		return values, nil
+	}
+	added := maps.Clone(values)
+	for _, key := range keys {
+		delete(added, key)
+	}
+	return nil, fmt.Errorf("overlay: the result of the function of WithLoadMany lacks the key %q and adds %q: "+
+		"return only the keys that it was given, in the same spelling", slices.Min(lacking), slices.Min(slices.Collect(maps.Keys(added))))
 }
 
 func (c *Cache[V]) getEach(ctx context.Context, keys []string) (map[string]V, error) {

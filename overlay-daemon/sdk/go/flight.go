@@ -8,57 +8,69 @@ import (
 // After so long, a load may be stuck, perhaps on something that a waiter holds.
 const slowLoad = time.Second
 
-// A flight has the callers that have missed one key. They share the first success, and never an error.
+// A flight has the callers that have missed one key. They share the results of its loads, and never an error. While any
+// of them wait, the next load begins when the newest has ended or is slow.
 //
-// A caller joins, and waits for its release. It then takes first, or else calls begin, and one of succeed, fail and
-// handOver. One that gives up before begin calls leave. All of that happens under the store's lock.
+// A caller joins, and waits for its release. It then takes resultFor, or else calls begin, and one of succeed, fail and
+// removeLoader. One that gives up before begin calls leave. All of that happens under the store's lock.
 type flight[V any] struct {
 	store *store[V]
 	key   string
 	began instant
-	// The cache was not current. Callers join such a flight only before its first load, and nothing is kept.
-	isBypass bool
-	hasBegun bool
-	// Whether its first load waits for the end of an earlier flight, whose successor it is.
-	isHeld    bool
-	successor *flight[V]
+	// The cache was not current. So nothing is kept, and a caller shares only a load that begins after it has joined.
+	isBypass   bool
+	loadsBegun int
 
 	// Its elements are of the type *turn[V], and the oldest comes first.
 	waiters list.List
 	// The callers that load, or have been released to do so.
-	loaders     int
+	loaders int
+	// The last of those to be released, until it has finished.
+	newest      *turn[V]
 	newestBegan instant
+	// The first success ends the flight, so a bypass has none.
 	first       *loaded[V]
 	timer       *time.Timer
 	takesNewest bool
 }
 
-// A turn is one caller's place in a flight. It is released after the first success, or when the caller must load.
+// A turn is one caller's place in a flight. It is released when there is a result to share, or when the caller must load.
 type turn[V any] struct {
 	flight *flight[V]
 	read   *read[V]
 	// It is nil once the caller is released.
 	place *list.Element
-	// The caller has taken the flight's value, or has begun to load.
+	// The number of the first load that is fresh enough for the caller.
+	firstLoad int
+	// Whether the caller has got the result of another's load. That is nil for an absent key.
+	hasShared bool
+	shared    *loaded[V]
+	// The caller has taken a result, or has begun to load.
 	isTaken       bool
+	loadNumber    int
 	loadBegan     instant
 	beganAttached bool
 }
 
 func (f *flight[V]) isAttached() bool { return f.store.flights[f.key] == f }
 
-func (f *flight[V]) holdBehind(earlier *flight[V]) {
-	earlier.successor = f
-	f.isHeld = true
-	f.newestBegan = earlier.newestBegan
-}
-
 func (f *flight[V]) join(t *turn[V]) {
+	if f.isBypass {
+		t.firstLoad = f.loadsBegun
+	}
 	t.place = f.waiters.PushBack(t)
-	if f.loaders == 0 && !f.isHeld {
-		f.release(t.place)
+	if f.newest == nil {
+		f.release(t)
 	}
 	f.armTimer()
+}
+
+// resultFor returns false if the caller must load. The result for an absent key is nil.
+func (f *flight[V]) resultFor(t *turn[V]) (result *loaded[V], exists bool) {
+	if t.hasShared {
+		return t.shared, true
+	}
+	return f.first, f.first != nil
 }
 
 func (f *flight[V]) begin(t *turn[V]) {
@@ -66,50 +78,77 @@ func (f *flight[V]) begin(t *turn[V]) {
 	if f.isBypass {
 		f.store.remove(f.key)
 	}
-	f.hasBegun = true
+	t.loadNumber = f.loadsBegun
+	f.loadsBegun++
 	t.loadBegan = now()
 	t.beganAttached = f.isAttached()
 }
 
-// succeed returns the value that the caller of this load gets.
-func (f *flight[V]) succeed(t *turn[V], value V) V {
-	// This load may have seen a newer value than the flight that has replaced this one.
-	if f.isBypass || (!t.beganAttached && f.first == nil) {
-		f.store.remove(f.key)
-	}
-	if f.first == nil {
-		f.first = &loaded[V]{key: f.key, value: value, began: t.loadBegan}
-		if f.isAttached() {
-			f.store.entries.add(f.first)
+// succeed returns what the caller of this load gets. Both results are nil for a key that is absent.
+func (f *flight[V]) succeed(t *turn[V], result *loaded[V]) *loaded[V] {
+	if f.first != nil {
+		// A later load may have seen a newer value than the one that is kept, to which the next read would go back.
+		if f.first.began < t.loadBegan {
+			return f.first
 		}
-		f.releaseAll()
-		f.end()
+		return result
 	}
-	// A later load may have seen a newer value than the one that is kept, to which the next read would go back.
-	if f.first.began < t.loadBegan {
-		return f.first.value
+	f.updateStore(t, result)
+	if result != nil && !f.isBypass {
+		f.first = result
+		f.forget()
 	}
-	return value
+	for _, waiter := range f.waitersFor(t) {
+		// For Get, only its own loader can say what an absent key means.
+		if result != nil || waiter.read.takesAbsences {
+			waiter.hasShared = true
+			waiter.shared = result
+			f.wake(waiter)
+		}
+	}
+	f.removeLoader(t)
+	return result
 }
 
-// fail makes all waiters load for themselves.
-func (f *flight[V]) fail() {
-	f.releaseAll()
-	f.removeLoader()
+func (f *flight[V]) updateStore(t *turn[V], result *loaded[V]) {
+	switch {
+	case !t.beganAttached:
+		// This load may have seen a newer value than the flight that is attached now.
+		f.store.remove(f.key)
+	case !f.isAttached():
+	case result == nil:
+		// No read may go back to the row that an earlier load has seen.
+		f.store.remove(f.key)
+	default:
+		f.store.entries.add(result)
+	}
 }
 
-// handOver makes one waiter load, in the place of a caller that has given up.
-func (f *flight[V]) handOver() {
-	f.releaseOne()
-	f.removeLoader()
+// fail makes all who have waited for this load run their own.
+func (f *flight[V]) fail(t *turn[V]) {
+	for _, waiter := range f.waitersFor(t) {
+		f.release(waiter)
+	}
+	f.removeLoader(t)
 }
 
 func (f *flight[V]) leave(t *turn[V]) {
-	if t.place != nil {
+	switch {
+	case t.place != nil:
 		f.waiters.Remove(t.place)
-	} else {
-		f.handOver()
+	case !t.hasShared:
+		f.removeLoader(t)
 	}
+}
+
+// waitersFor returns the waiters for which a caller's load is fresh enough.
+func (f *flight[V]) waitersFor(loader *turn[V]) (found []*turn[V]) {
+	for place := f.waiters.Front(); place != nil; place = place.Next() {
+		if waiter := place.Value.(*turn[V]); waiter.firstLoad <= loader.loadNumber {
+			found = append(found, waiter)
+		}
+	}
+	return found
 }
 
 func (f *flight[V]) armTimer() {
@@ -140,51 +179,49 @@ func (f *flight[V]) releaseOne() {
 		return
 	}
 	// The oldest waiter must get its turn. But the newest may be the last loader itself, which reads its own key.
+	place := f.waiters.Front()
 	if f.takesNewest {
-		f.release(f.waiters.Back())
-	} else {
-		f.release(f.waiters.Front())
+		place = f.waiters.Back()
 	}
 	f.takesNewest = !f.takesNewest
+	f.release(place.Value.(*turn[V]))
 }
 
-func (f *flight[V]) releaseAll() {
-	f.stopTimer()
-	for f.waiters.Len() > 0 {
-		f.release(f.waiters.Front())
-	}
-}
-
-func (f *flight[V]) release(place *list.Element) {
-	t := f.waiters.Remove(place).(*turn[V])
-	t.place = nil
-	f.isHeld = false
+// release makes a waiter load.
+func (f *flight[V]) release(t *turn[V]) {
 	f.loaders++
+	f.newest = t
 	f.newestBegan = now()
+	f.wake(t)
+}
+
+func (f *flight[V]) wake(t *turn[V]) {
+	f.waiters.Remove(t.place)
+	t.place = nil
 	t.read.handleRelease(t)
 }
 
-func (f *flight[V]) removeLoader() {
+// removeLoader notes that a caller has finished its load, or has given up.
+func (f *flight[V]) removeLoader(t *turn[V]) {
 	f.loaders--
+	if t == f.newest {
+		f.newest = nil
+		f.takesNewest = false
+		f.releaseOne()
+	}
+	if f.waiters.Len() == 0 {
+		f.stopTimer()
+	}
 	if f.loaders == 0 {
-		f.end()
+		f.forget()
 	}
 }
 
-func (f *flight[V]) end() {
+func (f *flight[V]) forget() {
 	if f.isAttached() {
 		delete(f.store.flights, f.key)
 	}
 	if f.store.bypasses[f.key] == f {
 		delete(f.store.bypasses, f.key)
-	}
-	successor := f.successor
-	f.successor = nil
-	switch {
-	case successor == nil || !successor.isHeld:
-	case successor.waiters.Len() > 0:
-		successor.releaseOne()
-	default:
-		successor.end()
 	}
 }

@@ -9,8 +9,10 @@ type loadMany[V any] func(ctx context.Context, keys []string) (map[string]V, err
 // reads can't wait for each other. The store's lock guards it.
 type read[V any] struct {
 	store *store[V]
-	found map[string]V
-	turns []*turn[V]
+	// It is a call of GetMany.
+	takesAbsences bool
+	found         map[string]V
+	turns         []*turn[V]
 	// How many turns are not taken yet, and which of those are released.
 	open     int
 	released []*turn[V]
@@ -62,18 +64,25 @@ func (r *read[V]) complete(ctx context.Context, load loadMany[V]) error {
 	}
 }
 
-// takeShared takes the released turns whose flights have a value, and returns the others.
+// takeShared takes the released turns for which there is a result, and returns the others.
 func (r *read[V]) takeShared() (due []*turn[V]) {
 	for _, t := range r.released {
-		if first := t.flight.first; first != nil {
+		if result, exists := t.flight.resultFor(t); exists {
 			r.take(t)
-			r.found[first.key] = first.value
+			r.add(result)
 		} else {
 			due = append(due, t)
 		}
 	}
 	r.released = nil
 	return due
+}
+
+// add takes nil for a key that is absent.
+func (r *read[V]) add(result *loaded[V]) {
+	if result != nil {
+		r.found[result.key] = result.value
+	}
 }
 
 func (r *read[V]) take(t *turn[V]) {
@@ -90,7 +99,7 @@ func (r *read[V]) wait(ctx context.Context) {
 	}
 }
 
-// load calls the loader once. The waiters for a key that its result lacks load for themselves.
+// load calls the loader once.
 func (r *read[V]) load(ctx context.Context, due []*turn[V], load loadMany[V]) (err error) {
 	call := &loaderCall{store: r.store, outer: enclosingCall(ctx)}
 	keys := make([]string, len(due))
@@ -114,11 +123,13 @@ func (r *read[V]) load(ctx context.Context, due []*turn[V], load loadMany[V]) (e
 		for _, t := range due {
 			switch value, exists := values[t.flight.key]; {
 			case isCancelled:
-				t.flight.handOver()
-			case err == nil && exists:
-				r.found[t.flight.key] = t.flight.succeed(t, value)
+				t.flight.removeLoader(t)
+			case err != nil:
+				t.flight.fail(t)
+			case exists:
+				r.add(t.flight.succeed(t, &loaded[V]{key: t.flight.key, value: value, began: t.loadBegan}))
 			default:
-				t.flight.fail()
+				r.add(t.flight.succeed(t, nil))
 			}
 		}
 	}()

@@ -9,7 +9,7 @@ type store[V any] struct {
 	entries entries[V]
 	// The keys that are being loaded. An invalidation detaches the flight, so that nobody joins it and nothing is kept.
 	flights map[string]*flight[V]
-	// The newest flight of each key that bypasses the cache, until it is over.
+	// The flight of each key that bypasses the cache, until it is over.
 	bypasses map[string]*flight[V]
 	// Its share of runningLoaders.
 	loaders int64
@@ -53,18 +53,11 @@ func (s *store[V]) flightFor(key string, at instant) *flight[V] {
 	return s.flights[key]
 }
 
-// bypassFor returns a flight that has yet to load. Without invalidations, no other is fresh enough for a call.
 func (s *store[V]) bypassFor(key string, at instant) *flight[V] {
-	newest := s.bypasses[key]
-	if newest != nil && !newest.hasBegun {
-		return newest
+	if s.bypasses[key] == nil {
+		s.bypasses[key] = &flight[V]{store: s, key: key, began: at, isBypass: true}
 	}
-	f := &flight[V]{store: s, key: key, began: at, isBypass: true}
-	if newest != nil {
-		f.holdBehind(newest)
-	}
-	s.bypasses[key] = f
-	return f
+	return s.bypasses[key]
 }
 
 // countLoaders is called under the lock.

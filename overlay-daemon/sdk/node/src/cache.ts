@@ -62,13 +62,20 @@ function invalidatedKeys(event: CloudEvent): Keys {
   return Array.isArray(keys) && keys.every((key) => typeof key === "string") ? keys : ALL;
 }
 
-function checkValues<V>(values: ReadonlyMap<string, V>): ReadonlyMap<string, V> {
+function checkValues<V>(values: ReadonlyMap<string, V>, keys: string[]): ReadonlyMap<string, V> {
   if (!types.isMap(values)) throw new TypeError("loadMany must return a Map from each key to its value");
-  // With the numbers of a database, each key would seem to be absent.
+  // With the numbers of a database, or another spelling, a key would seem to be absent.
   if (values.keys().some((key) => typeof key !== "string")) {
     throw new TypeError("the keys of a cache are strings: convert those that loadMany returns");
   }
-  return values;
+  const [lacking] = keys.filter((key) => !values.has(key)).sort();
+  if (lacking === undefined) return values;
+  const [added] = [...new Set(values.keys()).difference(new Set(keys))].sort();
+  if (added === undefined) return values;
+  throw new RangeError(
+    `the result of loadMany lacks the key "${lacking}" and adds "${added}": ` +
+      "return only the keys that it was given, in the same spelling",
+  );
 }
 
 /** Programs compare whole stats, and take each enumerable member for a count of reads. */
@@ -175,7 +182,9 @@ export class Cache<V> {
     const now = clock.now();
     const found = new Map(asked.map((key) => [key, this.#hit(key, now) ?? this.#flightFor(key, now)]));
     const flights = [...found.values()].filter((each) => each instanceof Flight);
-    const loaded = await read(this.#store, flights, async (own) => checkValues(await loadMany(own)));
+    // The loader may change its array.
+    const load = async (own: string[]) => checkValues(await loadMany([...own]), own);
+    const loaded = await read(this.#store, flights, load, { takesAbsence: true });
     for (const [key, each] of found) {
       if (!(each instanceof Flight)) result.set(key, await each);
       else if (loaded.has(key)) result.set(key, loaded.get(key) as V);
@@ -241,7 +250,8 @@ export class Cache<V> {
 
   async #miss(flight: Flight<V>): Promise<V> {
     const { key } = flight;
-    const found = await read(this.#store, [flight], async () => new Map([[key, await this.#load(key)]]));
+    const load = async () => new Map([[key, await this.#load(key)]]);
+    const found = await read(this.#store, [flight], load, { takesAbsence: false });
     return found.get(key) as V;
   }
 

@@ -7,7 +7,7 @@ const SLOW_LOAD = 1_000;
 
 /** What a flight needs from its store, for its key. */
 export interface Slot<V> {
-  /** The cache was not current. Callers join such a flight only before its first load, and nothing is kept. */
+  /** The cache was not current. So nothing is kept, and a caller shares only a load that begins after it has joined. */
   readonly isBypass: boolean;
   /** Whether the result is kept. An invalidation ends that, and so do `drop` and `forget`. */
   isAttached(): boolean;
@@ -18,106 +18,127 @@ export interface Slot<V> {
   forget(): void;
 }
 
+/** `loadMany` has left the key out. That is shared, but never kept. */
+export const ABSENT = "absent";
+export type Result<V> = { value: V } | typeof ABSENT;
+
 /** One caller's place in a flight. */
 export interface Turn<V> {
   readonly flight: Flight<V>;
-  /** It is called once: after the first success, or when the caller must load for itself. */
+  /** It is a call of `getMany`. For `get`, only its own loader can say what an absent key means. */
+  readonly takesAbsence: boolean;
+  /** The number of the first load that is fresh enough for it. The flight sets this and the next. */
+  firstLoad: number;
+  shared: Result<V> | undefined;
+  /** It is called once: when there is a result to share, or when the caller must load for itself. */
   release(): void;
 }
 
 /** One key's part in a call of the loader. */
-export interface Load {
+export interface Load<V> {
+  turn: Turn<V>;
   number: number;
   began: number;
   beganAttached: boolean;
 }
 
 /**
- * The callers that have missed one key. They share the first success, and never an error.
+ * The callers that have missed one key. They share the results of its loads, and never an error. While any of them
+ * wait, the next load begins when the newest has ended or is slow.
  *
- * A caller joins, and waits for its release. It then takes `first`, or else calls `begin`, and `succeed` or `fail`. One
- * that gives up before `begin` calls `leave`.
+ * A caller joins, and waits for its release. It then takes `resultFor`, or else calls `begin`, and `succeed` or `fail`.
+ * One that gives up before `begin` calls `leave`.
  */
 export class Flight<V> {
   readonly key: string;
   readonly began = clock.now();
   readonly #slot: Slot<V>;
-  readonly #waiters: Turn<V>[] = [];
+  #waiters: Turn<V>[] = [];
   /** The callers that load, or have been released to do so. */
   #loaders = 0;
-  #loadsBegun = 0;
+  /** The last of those to be released, until it has finished. */
+  #newest?: Turn<V>;
   #newestBegan = 0;
+  #loadsBegun = 0;
+  /** The first success ends the flight, so a bypass has none. */
   #first?: { value: V; number: number };
   #timer?: NodeJS.Timeout;
   #takesNewest = false;
-  /** Whether its first load waits for the end of an earlier flight, whose successor it is. */
-  #isHeld = false;
-  #successor?: Flight<V>;
 
   constructor(key: string, slot: Slot<V>) {
     this.key = key;
     this.#slot = slot;
   }
 
-  get first(): { value: V } | undefined {
-    return this.#first;
-  }
-
-  get hasBegun(): boolean {
-    return this.#loadsBegun > 0;
-  }
-
-  holdBehind(earlier: Flight<V>): void {
-    earlier.#successor = this;
-    this.#isHeld = true;
-    this.#newestBegan = earlier.#newestBegan;
-  }
-
   join(turn: Turn<V>): void {
-    if (this.#loaders === 0 && !this.#isHeld) return this.#release(turn);
+    turn.firstLoad = this.#slot.isBypass ? this.#loadsBegun : 0;
+    if (!this.#newest) return this.#release(turn);
     this.#waiters.push(turn);
     this.#armTimer();
   }
 
+  resultFor(turn: Turn<V>): Result<V> | undefined {
+    return turn.shared ?? this.#first;
+  }
+
   /** If the caller was to load, another does. */
   leave(turn: Turn<V>): void {
+    if (turn.shared) return;
     const place = this.#waiters.indexOf(turn);
-    if (place < 0) {
-      this.#releaseOne();
-      return this.#removeLoader();
-    }
+    if (place < 0) return this.#removeLoader(turn);
     this.#waiters.splice(place, 1);
     if (this.#waiters.length === 0) this.#stopTimer();
   }
 
-  begin(): Load {
+  begin(turn: Turn<V>): Load<V> {
     // A bypassing load may see a newer value than the cache has or gets meanwhile, and no read may go back to that.
     if (this.#slot.isBypass) this.#slot.drop();
-    return { number: this.#loadsBegun++, began: clock.now(), beganAttached: this.#slot.isAttached() };
+    return { turn, number: this.#loadsBegun++, began: clock.now(), beganAttached: this.#slot.isAttached() };
   }
 
-  /** Returns the value that the caller of this load gets. */
-  succeed({ number, began, beganAttached }: Load, value: V): V {
-    if (this.#slot.isBypass) this.#slot.drop();
+  /** Returns what the caller of this load gets. */
+  succeed(load: Load<V>, result: Result<V>): Result<V> {
     // A later load may have seen a newer value than the one that is kept, to which the next read would go back.
-    if (this.#first) return this.#first.number < number ? this.#first.value : value;
-    this.#first = { value, number };
-    if (this.#slot.isAttached()) this.#slot.keep(value, began);
-    // This load may have seen a newer value than the flight that has replaced this one.
-    else if (!beganAttached) this.#slot.drop();
-    this.#releaseAll();
-    this.#end();
-    return value;
+    if (this.#first) return this.#first.number < load.number ? this.#first : result;
+    this.#updateSlot(load, result);
+    if (result !== ABSENT && !this.#slot.isBypass) {
+      this.#first = { value: result.value, number: load.number };
+      this.#slot.forget();
+    }
+    const shares = (turn: Turn<V>) => turn.firstLoad <= load.number && (result !== ABSENT || turn.takesAbsence);
+    for (const turn of this.#takeWaiters(shares)) {
+      turn.shared = result;
+      turn.release();
+    }
+    this.#removeLoader(load.turn);
+    return result;
   }
 
-  fail(): void {
-    this.#releaseAll();
-    this.#removeLoader();
+  /** All who have waited for this load run their own. */
+  fail(load: Load<V>): void {
+    for (const turn of this.#takeWaiters((turn) => turn.firstLoad <= load.number)) this.#release(turn);
+    this.#removeLoader(load.turn);
+  }
+
+  #updateSlot({ began, beganAttached }: Load<V>, result: Result<V>): void {
+    // This load may have seen a newer value than the flight that is attached now.
+    if (!beganAttached) return this.#slot.drop();
+    if (!this.#slot.isAttached()) return;
+    // After an absence, no read may go back to the row that an earlier load has seen.
+    if (result === ABSENT) this.#slot.drop();
+    else this.#slot.keep(result.value, began);
+  }
+
+  #takeWaiters(isTaken: (turn: Turn<V>) => boolean): Turn<V>[] {
+    const taken = this.#waiters.filter(isTaken);
+    this.#waiters = this.#waiters.filter((turn) => !isTaken(turn));
+    return taken;
   }
 
   #armTimer(): void {
+    if (this.#timer || this.#waiters.length === 0) return;
     const remaining = this.#newestBegan + SLOW_LOAD - clock.now();
-    this.#timer ??= setTimeout(() => this.#releaseOne(), Math.max(remaining, 0));
+    this.#timer = setTimeout(() => this.#releaseOne(), Math.max(remaining, 0));
   }
 
   #stopTimer(): void {
@@ -132,32 +153,25 @@ export class Flight<V> {
     if (!turn) return;
     this.#takesNewest = !this.#takesNewest;
     this.#release(turn);
-    if (this.#waiters.length > 0) this.#armTimer();
-  }
-
-  #releaseAll(): void {
-    this.#stopTimer();
-    for (const turn of this.#waiters.splice(0)) this.#release(turn);
+    this.#armTimer();
   }
 
   #release(turn: Turn<V>): void {
-    this.#isHeld = false;
     this.#loaders++;
+    this.#newest = turn;
     this.#newestBegan = clock.now();
     turn.release();
   }
 
-  #removeLoader(): void {
+  #removeLoader(turn: Turn<V>): void {
     this.#loaders--;
-    if (this.#loaders === 0) this.#end();
-  }
-
-  #end(): void {
-    this.#slot.forget();
-    const successor = this.#successor;
-    this.#successor = undefined;
-    if (!successor || !successor.#isHeld) return;
-    if (successor.#waiters.length > 0) successor.#releaseOne();
-    else successor.#end();
+    this.#stopTimer();
+    if (turn === this.#newest) {
+      this.#newest = undefined;
+      this.#takesNewest = false;
+      this.#releaseOne();
+    }
+    this.#armTimer();
+    if (this.#loaders === 0) this.#slot.forget();
   }
 }

@@ -1,6 +1,6 @@
 // One call of `get` or `getMany`, for the keys that had no hit.
 
-import type { Flight, Turn } from "./flight.js";
+import { ABSENT, type Flight, type Turn } from "./flight.js";
 import { within } from "./nesting.js";
 import type { Store } from "./store.js";
 
@@ -10,7 +10,12 @@ export type LoadMany<V> = (keys: string[]) => Promise<ReadonlyMap<string, V>>;
  * Joins the flights at once, and resolves with their values. The loader is called here, so that it has its caller's
  * asynchronous context. The call never waits while it has a key to load, so two such calls can't wait for each other.
  */
-export async function read<V>(store: Store<V>, flights: Flight<V>[], load: LoadMany<V>): Promise<Map<string, V>> {
+export async function read<V>(
+  store: Store<V>,
+  flights: Flight<V>[],
+  load: LoadMany<V>,
+  { takesAbsence }: Pick<Turn<V>, "takesAbsence">,
+): Promise<Map<string, V>> {
   const found = new Map<string, V>();
   const open = new Set<Turn<V>>();
   const released: Turn<V>[] = [];
@@ -18,6 +23,9 @@ export async function read<V>(store: Store<V>, flights: Flight<V>[], load: LoadM
   for (const flight of flights) {
     const turn: Turn<V> = {
       flight,
+      takesAbsence,
+      firstLoad: 0,
+      shared: undefined,
       release() {
         released.push(turn);
         wake?.();
@@ -30,12 +38,12 @@ export async function read<V>(store: Store<V>, flights: Flight<V>[], load: LoadM
   try {
     while (open.size > 0) {
       if (released.length === 0) await new Promise<void>((resolve) => (wake = resolve));
-      const own: Flight<V>[] = [];
+      const own: Turn<V>[] = [];
       for (const turn of released.splice(0)) {
         open.delete(turn);
-        const { key, first } = turn.flight;
-        if (first) found.set(key, first.value);
-        else own.push(turn.flight);
+        const result = turn.flight.resultFor(turn);
+        if (!result) own.push(turn);
+        else if (result !== ABSENT) found.set(turn.flight.key, result.value);
       }
       if (own.length > 0) await loadInto(found, store, own, load);
     }
@@ -45,17 +53,19 @@ export async function read<V>(store: Store<V>, flights: Flight<V>[], load: LoadM
   return found;
 }
 
-/** The waiters for a key that the loader's result lacks load for themselves. */
-async function loadInto<V>(found: Map<string, V>, store: Store<V>, flights: Flight<V>[], load: LoadMany<V>) {
-  const loads = flights.map((flight) => ({ flight, begun: flight.begin() }));
-  let values: ReadonlyMap<string, V> | undefined;
+async function loadInto<V>(found: Map<string, V>, store: Store<V>, turns: Turn<V>[], load: LoadMany<V>) {
+  const loads = turns.map((turn) => turn.flight.begin(turn));
+  let values: ReadonlyMap<string, V>;
   store.counts.loads++;
   try {
-    values = await within(store, () => load(flights.map((flight) => flight.key)));
-  } finally {
-    for (const { flight, begun } of loads) {
-      if (values?.has(flight.key)) found.set(flight.key, flight.succeed(begun, values.get(flight.key) as V));
-      else flight.fail();
-    }
+    values = await within(store, () => load(turns.map((turn) => turn.flight.key)));
+  } catch (error) {
+    for (const begun of loads) begun.turn.flight.fail(begun);
+    throw error;
+  }
+  for (const begun of loads) {
+    const { flight } = begun.turn;
+    const result = flight.succeed(begun, values.has(flight.key) ? { value: values.get(flight.key) as V } : ABSENT);
+    if (result !== ABSENT) found.set(flight.key, result.value);
   }
 }

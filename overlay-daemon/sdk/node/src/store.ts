@@ -12,7 +12,7 @@ export class Store<V> {
   readonly #ttl: number;
   /** The keys that are being loaded. An invalidation removes the flight, so that nobody joins it and nothing is kept. */
   readonly #flights = new Map<string, Flight<V>>();
-  /** The newest flight of each key that bypasses the cache, until it is over. */
+  /** The flight of each key that bypasses the cache, until it is over. */
   readonly #bypasses = new Map<string, Flight<V>>();
 
   constructor(maxEntries: number, ttl: number) {
@@ -34,13 +34,8 @@ export class Store<V> {
     return flight && now < flight.began + this.#ttl ? flight : this.#newFlight(key, this.#flights);
   }
 
-  /** Without invalidations, only a load that begins after a call is fresh enough for it. */
   bypassFor(key: string): Flight<V> {
-    const newest = this.#bypasses.get(key);
-    if (newest && !newest.hasBegun) return newest;
-    const flight = this.#newFlight(key, this.#bypasses);
-    if (newest) flight.holdBehind(newest);
-    return flight;
+    return this.#bypasses.get(key) ?? this.#newFlight(key, this.#bypasses);
   }
 
   #newFlight(key: string, flights: Map<string, Flight<V>>): Flight<V> {

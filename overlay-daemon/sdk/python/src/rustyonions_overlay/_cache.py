@@ -72,11 +72,18 @@ def _by_name(keys: Iterable[str]) -> dict[str, str]:
     return {_checked_key(key): key for key in keys}
 
 
-def _checked_values[V](values: Mapping[str, V]) -> dict[str, V]:
+def _checked_values[V](values: Mapping[str, V], names: list[str]) -> dict[str, V]:
     if not isinstance(values, Mapping):
         raise TypeError("load_many must return a dict from each key to its value")
-    # With the numbers of a database, each key would seem to be absent.
-    return {_checked_key(key, ": convert those that load_many returns"): value for key, value in values.items()}
+    # With the numbers of a database, or another spelling, a key would seem to be absent.
+    checked = {_checked_key(key, ": convert those that load_many returns"): value for key, value in values.items()}
+    lacking = [name for name in names if name not in checked]
+    if lacking and (added := checked.keys() - names):
+        raise ValueError(
+            f'the result of load_many lacks the key "{min(lacking)}" and adds "{min(added)}": '
+            "return only the keys that it was given, in the same spelling"
+        )
+    return checked
 
 
 def _synchronous[T](result: T) -> T:
@@ -208,16 +215,16 @@ class Cache[V](_BaseCache[V]):
             return {key: self.get(key) for key in asked.values()}
         entries = self._entries.get()
         found = _hits(entries, asked)
-        with entries.read([name for name in asked if name not in found]) as read:
+        with entries.read([name for name in asked if name not in found], takes_absences=True) as read:
             while not read.is_done and (names := block(read.until_turn)):
                 with read.loading():
-                    values = _checked_values(_synchronous(self._load_many([asked[name] for name in names])))
+                    values = _checked_values(_synchronous(self._load_many([asked[name] for name in names])), names)
                 read.settle(values)
         found |= read.found
         return {key: found[name] for name, key in asked.items() if name in found}
 
     def _miss(self, entries: Entries[V], name: str, key: str) -> V:
-        with entries.read([name]) as read:
+        with entries.read([name], takes_absences=False) as read:
             if block(read.until_turn):
                 with read.loading():
                     value = _synchronous(self._load(key))
@@ -275,16 +282,18 @@ class AsyncCache[V](_BaseCache[V]):
             return {key: await self.get(key) for key in asked.values()}
         entries = self._entries.get()
         found = _hits(entries, asked)
-        with entries.read([name for name in asked if name not in found]) as read:
+        with entries.read([name for name in asked if name not in found], takes_absences=True) as read:
             while not read.is_done and (names := await suspend(read.until_turn)):
                 with read.loading():
-                    values = _checked_values(await _asynchronous(self._load_many([asked[name] for name in names])))
+                    values = _checked_values(
+                        await _asynchronous(self._load_many([asked[name] for name in names])), names
+                    )
                 read.settle(values)
         found |= read.found
         return {key: found[name] for name, key in asked.items() if name in found}
 
     async def _miss(self, entries: Entries[V], name: str, key: str) -> V:
-        with entries.read([name]) as read:
+        with entries.read([name], takes_absences=False) as read:
             if await suspend(read.until_turn):
                 with read.loading():
                     value = await _asynchronous(self._load(key))

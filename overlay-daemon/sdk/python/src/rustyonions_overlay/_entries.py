@@ -116,7 +116,7 @@ class Entries[V](Follower):
         next(store.hits.ticks)
         return entry
 
-    def read(self, keys: list[str]) -> Read[V]:
+    def read(self, keys: list[str], *, takes_absences: bool) -> Read[V]:
         """Call it for the keys that had no hit."""
         self.start()
-        return Read(self.store, keys)
+        return Read(self.store, keys, takes_absences=takes_absences)

@@ -18,12 +18,24 @@ class Entry[V]:
     expires: float
 
 
+@dataclass(slots=True)
+class Absence:
+    """`load_many` has left the key out. It is shared, but never kept."""
+
+    expires: float
+
+
 @dataclass(eq=False, slots=True)
 class Waiter[V]:
     flight: Flight[V]
     wake: Wake
+    # It is a call of `get_many`. For `get`, only its own loader can say what an absent key means.
+    takes_absence: bool
     # It has seen a load fail, or is itself within a loader of this key.
     must_load: bool
+    # The number of the first load that is fresh enough for it.
+    first_load: int = 0
+    shared: Entry[V] | Absence | None = None
 
 
 @dataclass(eq=False, slots=True)
@@ -31,80 +43,75 @@ class Load[V]:
     """One key's part in a call of the loader."""
 
     flight: Flight[V]
+    number: int
     began: float
 
 
 @dataclass(eq=False, slots=True)
 class Flight[V]:
-    """The callers that share one key's first success, and never an error. Loads and waiters are oldest first."""
+    """The callers that share the results of one key's loads, and never an error. Loads and waiters are oldest first."""
 
     key: str
-    # The cache was not current. Callers join such a flight only before its first load, and nothing is kept.
+    # The cache was not current. So nothing is kept, and a caller shares only a load that begins after it has joined.
     is_bypass: bool = False
     loads: dict[Load[V], None] = field(default_factory=dict)
     waiters: OrderedDict[Waiter[V], None] = field(default_factory=OrderedDict)
     takeover_at: float = 0.0
+    loads_begun: int = 0
+    # It ends the flight, so a bypass has none.
     first_success: Entry[V] | None = None
-    has_begun: bool = False
-    # Whether its first load waits for the end of an earlier flight, whose successor it is.
-    is_held: bool = False
-    successor: Flight[V] | None = None
 
     @property
     def is_over(self) -> bool:
-        return self.first_success is not None or not (self.loads or self.waiters or self.is_held)
+        return self.first_success is not None or not (self.loads or self.waiters)
 
-    def hold_behind(self, earlier: Flight[V]) -> None:
-        earlier.successor = self
-        self.is_held = True
-        self.takeover_at = earlier.takeover_at
-
-    def stop_holding(self) -> None:
-        if self.is_held:
-            self.is_held = False
-            self.takeover_at = _clock.now()
-            self._wake_oldest()
+    def join(self, waiter: Waiter[V]) -> None:
+        waiter.first_load = self.loads_begun if self.is_bypass else 0
+        self.waiters[waiter] = None
 
     def turn(self, waiter: Waiter[V]) -> float:
         """When the waiter loads for itself."""
         if waiter.must_load:
             return 0.0
         # The others step in only if the oldest doesn't, for example because its event loop has stopped.
-        is_oldest = next(iter(self.waiters)) is waiter
-        return self.takeover_at if is_oldest else self.takeover_at + _TAKEOVER
+        return self.takeover_at if self._oldest() is waiter else self.takeover_at + _TAKEOVER
 
     def leave(self, waiter: Waiter[V]) -> None:
-        was_oldest = next(iter(self.waiters)) is waiter
-        del self.waiters[waiter]
-        if was_oldest and not self.first_success:
+        was_oldest = self._oldest() is waiter
+        self.waiters.pop(waiter, None)
+        if was_oldest:
             self._wake_oldest()
 
     def begin(self) -> Load[V]:
-        load = Load(self, _clock.now())
+        load = Load(self, self.loads_begun, _clock.now())
+        self.loads_begun += 1
         self.loads[load] = None
         self.takeover_at = load.began + _TAKEOVER
-        self.has_begun = True
-        self.is_held = False
         return load
 
-    def share(self, success: Entry[V]) -> None:
-        self.first_success = success
-        for waiter in list(self.waiters):
-            waiter.wake()
+    def share(self, load: Load[V], result: Entry[V] | Absence) -> None:
+        for waiter in self._waiters_for(load):
+            if waiter.takes_absence or isinstance(result, Entry):
+                waiter.shared = result
+                del self.waiters[waiter]
+                waiter.wake()
 
     def end(self, load: Load[V], *, has_failed: bool) -> None:
-        """After an error, all waiters load for themselves. After a cancellation, one does."""
+        """After an error, all who waited for the load run their own. Otherwise, one of the remaining waiters does."""
         del self.loads[load]
-        if self.first_success:
-            return
         self.takeover_at = next(reversed(self.loads)).began + _TAKEOVER if self.loads else _clock.now()
-        if not has_failed:
-            self._wake_oldest()
-            return
-        for waiter in list(self.waiters):
-            waiter.must_load = True
-            waiter.wake()
+        if has_failed:
+            for waiter in self._waiters_for(load):
+                waiter.must_load = True
+                waiter.wake()
+        self._wake_oldest()
+
+    def _waiters_for(self, load: Load[V]) -> list[Waiter[V]]:
+        return [waiter for waiter in list(self.waiters) if waiter.first_load <= load.number]
+
+    def _oldest(self) -> Waiter[V] | None:
+        return next(iter(self.waiters), None)
 
     def _wake_oldest(self) -> None:
-        if self.waiters:
-            next(iter(self.waiters)).wake()
+        if oldest := self._oldest():
+            oldest.wake()

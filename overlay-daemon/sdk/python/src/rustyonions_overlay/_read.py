@@ -18,9 +18,10 @@ class Read[V]:
     It never waits while it has a key to load, so two calls with several keys can't wait for each other.
     """
 
-    def __init__(self, store: Store[V], keys: list[str]) -> None:
+    def __init__(self, store: Store[V], keys: list[str], *, takes_absences: bool) -> None:
         self.found: dict[str, V] = {}
         self._store = store
+        self._takes_absences = takes_absences
         self._asked = _clock.now()
         self._is_fresh = store.needs_fresh_load()
         self._own_loaders = [loader for loader in running_loaders() if loader.store is store]
@@ -67,12 +68,14 @@ class Read[V]:
         return within(Loader(self._store, set(self._loads)))
 
     def settle(self, values: Mapping[str, V]) -> None:
-        """Takes the loader's result. The waiters for a key that it lacks load for themselves."""
+        """Takes the loader's result."""
         with self._store.lock:
             for key, load in self._loads.items():
                 if key in values:
                     self.found[key] = self._store.succeed(load, values[key])
-            self._end_loads(has_failed=True)
+                elif earlier := self._store.lack(load):
+                    self.found[key] = earlier.value
+            self._end_loads(has_failed=False)
 
     def _end_loads(self, *, has_failed: bool) -> None:
         while self._loads:
@@ -101,18 +104,19 @@ class Read[V]:
             self.found[key] = found.value
             return
         is_own_key = any(key in loader.keys for loader in self._own_loaders)
-        waiter = self._waiters[key] = Waiter(found, self._wake_once, must_load=is_own_key)
-        found.waiters[waiter] = None
+        waiter = self._waiters[key] = Waiter(found, self._wake_once, self._takes_absences, must_load=is_own_key)
+        found.join(waiter)
 
     def _poll(self, waiter: Waiter[V]) -> float:
         """Returns the waiter's turn if it goes on waiting."""
         flight = waiter.flight
-        success = flight.first_success
-        if not success and (turn := flight.turn(waiter)) > _clock.now():
+        shared = waiter.shared or flight.first_success
+        if not shared and (turn := flight.turn(waiter)) > _clock.now():
             return turn
-        if success and self._asked < success.expires:
-            self.found[flight.key] = success.value
-        elif not success and (load := self._store.begin(flight)):
+        if shared and self._asked < shared.expires:
+            if isinstance(shared, Entry):
+                self.found[flight.key] = shared.value
+        elif not shared and (load := self._store.begin(flight)):
             self._loads[flight.key] = load
         else:
             # The flight is detached, or its value has expired.

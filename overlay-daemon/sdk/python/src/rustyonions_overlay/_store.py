@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from ._atomic import Counter
-from ._flight import Entry, Flight, Load, Waiter
+from ._flight import Absence, Entry, Flight, Load, Waiter
 from ._nesting import running_loaders
 
 
@@ -19,6 +19,12 @@ class Counts:
     bypassed: int = 0
     evictions: int = 0
     loads: int = 0
+
+
+def _earlier_success[V](load: Load[V]) -> Entry[V] | None:
+    """What the caller of a late load gets. Its own result may be newer than the entry that later callers get."""
+    first = load.flight.first_success
+    return first if first and first.began < load.began < first.expires else None
 
 
 class Store[V]:
@@ -41,7 +47,7 @@ class Store[V]:
         self._max_entries = max_entries
         self._ttl = ttl
         self._flights: dict[str, Flight[V]] = {}
-        # The newest flight of each key that bypasses the cache, until it is over.
+        # The flight of each key that bypasses the cache, until it is over.
         self._bypasses: dict[str, Flight[V]] = {}
         # A token for each `drop` that is among its keys.
         self._drops: set[object] = set()
@@ -92,14 +98,7 @@ class Store[V]:
         return self._bypass_for(key)
 
     def _bypass_for(self, key: str) -> Flight[V]:
-        """Without invalidations, only a load that begins after a call is fresh enough for it."""
-        newest = self._bypasses.get(key)
-        if newest and not newest.has_begun:
-            return newest
-        flight = self._bypasses[key] = Flight(key, is_bypass=True)
-        if newest:
-            flight.hold_behind(newest)
-        return flight
+        return self._bypasses.get(key) or self._bypasses.setdefault(key, Flight(key, is_bypass=True))
 
     def begin(self, flight: Flight[V]) -> Load[V] | None:
         """Returns None if the flight is detached."""
@@ -113,15 +112,28 @@ class Store[V]:
     def succeed(self, load: Load[V], value: V) -> V:
         """Returns the value for the load's caller. `end` must follow."""
         flight = load.flight
+        if flight.first_success:
+            earlier = _earlier_success(load)
+            return earlier.value if earlier else value
+        success = Entry(value, load.began, load.began + self._ttl)
         if flight.is_bypass:
             self._drop_key(flight.key)
-        if first := flight.first_success:
-            # This value may be newer than the one that later callers get.
-            return first.value if first.began < load.began < first.expires else value
-        success = Entry(value, load.began, load.began + self._ttl)
-        self._keep(flight, success)
-        flight.share(success)
+        else:
+            self._keep(flight, success)
+            flight.first_success = success
+        flight.share(load, success)
         return value
+
+    def lack(self, load: Load[V]) -> Entry[V] | None:
+        """Like `succeed`, for a key that `load_many` has left out. Returns the entry that its caller gets, if any."""
+        flight = load.flight
+        if flight.first_success:
+            return _earlier_success(load)
+        # No later read may go back to the row that an earlier load has seen.
+        if flight.is_bypass or self._flights.get(flight.key) is flight:
+            self._drop_key(flight.key)
+        flight.share(load, Absence(load.began + self._ttl))
+        return None
 
     def _keep(self, flight: Flight[V], success: Entry[V]) -> None:
         key = flight.key
@@ -154,7 +166,3 @@ class Store[V]:
         flights = self._bypasses if flight.is_bypass else self._flights
         if flights.get(flight.key) is flight:
             flights.pop(flight.key, None)
-        if successor := flight.successor:
-            flight.successor = None
-            successor.stop_holding()
-            self._forget_if_over(successor)

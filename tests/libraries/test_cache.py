@@ -105,6 +105,13 @@ def test_entries_end_after_an_hour_unless_they_are_to_have_no_end(world, sidecar
     assert program.wait(10 * DEADLINE) == 0, program.log()
 
 
+def test_a_message_with_a_64_bit_number_empties_it_like_any_other(app, sidecar, name):
+    app.fill(name)
+    sidecar.publish(name, [1234567890123456789])
+    until(lambda: "has emptied the cache" in app.process.log())
+    assert app.lookup("a") == ("new", "database")
+
+
 def test_it_is_bypassed_without_its_sidecar_and_survives_the_reconnect(app, sidecar, bystander, name):
     app.fill(name)
     app.database["c"] = "old"

@@ -188,17 +188,41 @@ def test_json_may_begin_with_a_byte_order_mark(app, sidecar, name):
     assert found == [{"on": False}] * 4
 
 
-@pytest.mark.parametrize("read", ["get", "list", "open_watch", "next"])
-def test_node_says_that_it_rounds_an_id(world, sidecar, name, read):
-    app = world.app("node", sidecar)
-    app.call("subscribe", topics=[f"{name}/*"])
-    for key, number in [("exact", 2**53 - 1), ("float", 6.02e23), ("id", 2**63 + 1)]:
-        key = f"{name}/{key}"
-        sidecar.write("PUT", f"/values/{key}", {"ids": [number]})
-        sidecar.publish(key, {"ids": [number]})
-        app.call(read, key=key, keys=[key], count=1, timeout=DEADLINE)
-    until(lambda: f"{name}/id has an integer beyond 2^53" in app.process.log())
-    assert app.process.log().count("2^53") == 1
+NUMBERS = [
+    1234567890123456789,
+    -(2**63),
+    2**53,
+    2**127,
+    2**53 - 1,
+    1e20,
+    -(2.0**60),
+    6.02e23,
+    0.5,
+    "1234567890123456789",
+]
+
+
+@pytest.mark.parametrize("where", ["sidecar", "memory"])
+@pytest.mark.parametrize("padding", ["", "x" * 70_000], ids=["small", "large"])
+def test_a_number_keeps_its_value_and_its_type(world, language, sidecar, name, where, padding):
+    app = world.app(language, sidecar) if where == "sidecar" else world.app_in_memory(language)
+    sample = {"numbers": NUMBERS, "padding": padding}
+    app.call("subscribe", topics=[name])
+    app.call("set", key=name, data=sample)
+    app.call("open_watch", keys=[name])
+    app.call("publish", topic=name, data=sample)
+    app.call("open_publisher", topic=name)
+    app.call("enqueue", events=[sample])
+    found = [
+        app.call("get", key=name, timeout=DEADLINE)["value"]["data"],
+        data(app.call("list", keys=[name], timeout=DEADLINE))[name],
+        data(app.call("watched"))[name],
+        *app.data(2),
+    ]
+    assert [repr(each["numbers"]) for each in found] == [repr(NUMBERS)] * 5
+    if where == "sidecar":
+        with sidecar.open("GET", f"/values/{name}") as response:
+            assert repr(json.load(response)["numbers"]) == repr(NUMBERS)
 
 
 def test_a_watch_does_not_go_back_after_a_late_download(relayed, relay, sidecar, name):

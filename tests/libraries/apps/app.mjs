@@ -18,7 +18,14 @@ const abortControllers = new Map();
 // The id of the command that is running.
 const caller = new AsyncLocalStorage();
 
-const send = (members) => console.log(JSON.stringify(members));
+const withNumbers = (_, item) => {
+  if (typeof item === "bigint") return JSON.rawJSON(String(item));
+  // The suite reads a number with an exponent as a float.
+  return typeof item === "number" && Math.abs(item) >= 2 ** 53 ? JSON.rawJSON(item.toExponential()) : item;
+};
+const withBigInts = (_, item, { source }) =>
+  typeof item === "number" && !Number.isSafeInteger(item) && /^-?\d+$/.test(source) ? BigInt(source) : item;
+const send = (members) => console.log(JSON.stringify(members, withNumbers));
 const ms = (seconds) => (seconds === undefined ? undefined : seconds * 1000);
 const limits = (timeout) => ({ timeout: ms(timeout), signal: abortControllers.get(caller.getStore()).signal });
 const encode = (data) => (Buffer.isBuffer(data) ? { $bytes: data.toString("hex") } : data);
@@ -183,7 +190,7 @@ const commands = {
 };
 
 for await (const line of createInterface({ input: process.stdin })) {
-  const command = JSON.parse(line);
+  const command = JSON.parse(line, withBigInts);
   abortControllers.set(command.id, new AbortController());
   outcome(() => caller.run(command.id, commands[command.op], command)).then((members) =>
     send({ id: command.id, ...members }),

@@ -1,6 +1,6 @@
 // A read-through cache whose keys are dropped by messages.
 
-import { inspect, types } from "node:util";
+import { inspect, isDeepStrictEqual, types } from "node:util";
 import { clock } from "./clock.js";
 import type { Connection } from "./connection.js";
 import { matches, wellFormed } from "./encoding.js";
@@ -60,6 +60,10 @@ export interface CacheStats {
 function invalidatedKeys(event: CloudEvent): Keys {
   const keys = packed(event)?.flat() ?? event.data;
   return Array.isArray(keys) && keys.every((key) => typeof key === "string") ? keys : ALL;
+}
+
+function isClear(data: unknown): boolean {
+  return typeof data === "object" && data !== null && isDeepStrictEqual({ ...data }, CLEAR);
 }
 
 function checkValues<V>(values: ReadonlyMap<string, V>, keys: string[]): ReadonlyMap<string, V> {
@@ -307,7 +311,7 @@ export class Cache<V> {
   #handleMessage(event: CloudEvent): void {
     const keys = invalidatedKeys(event);
     this.#store.drop(keys);
-    if (keys === ALL && JSON.stringify(event.data) !== JSON.stringify(CLEAR)) {
+    if (keys === ALL && !isClear(event.data)) {
       this.#transport.warn(
         `a message on ${this.#topic} has emptied the cache, because it is no array of strings: ` +
           'publish keys as in ["42"], with the content type application/json',

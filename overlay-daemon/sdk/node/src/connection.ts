@@ -6,6 +6,7 @@
 
 import type { IncomingHttpHeaders } from "node:http";
 import { clock } from "./clock.js";
+import { parseJson } from "./json.js";
 
 /** A reader is current while it has all that the sidecar wrote more than so many milliseconds ago. */
 const MAX_LAG = 5_000;
@@ -99,7 +100,7 @@ export class Connection<Event> {
       await new Promise<void>((resolve) => (this.#wakeReader = resolve));
     }
     this.#renew(line.stamp);
-    return JSON.parse(line.text) as Event;
+    return parseJson(line.text) as Event;
   }
 
   /** Resolves once the reader has handled all lines that have arrived, or has closed the connection. */

@@ -1,6 +1,7 @@
 // Turns data and names into parts of a request.
 
 import { types } from "node:util";
+import { exactly } from "./json.js";
 
 /** The content type of a JSON array whose items are separate events. */
 export const PACK = "application/vnd.rustyonions.overlay.pack+json";
@@ -43,25 +44,10 @@ export function encodeJson(data: unknown): Uint8Array {
       if (depth > MAX_DEPTH) throw new TypeError(`JSON may have at most ${MAX_DEPTH} levels`);
       depths.set(value, depth);
     }
-    return value;
+    return exactly(value);
   });
   if (text === undefined) throw new TypeError(`JSON has no ${typeof data}`);
   return Buffer.from(text);
-}
-
-/** Whether parsed JSON has a number that may have been an integer of 54 to 64 bits. */
-export function hasRoundedInteger(data: unknown): boolean {
-  // A value may have more levels than the call stack.
-  const pending = [data];
-  while (pending.length > 0) {
-    const item = pending.pop();
-    if (typeof item === "number") {
-      if (Math.abs(item) > Number.MAX_SAFE_INTEGER && Math.abs(item) <= 2 ** 64) return true;
-    } else if (typeof item === "object" && item !== null && !isBinary(item)) {
-      for (const member of Array.isArray(item) ? item : Object.values(item)) pending.push(member);
-    }
-  }
-  return false;
 }
 
 export function wellFormed(text: string): string {

@@ -3,6 +3,7 @@
 import { Connection } from "./connection.js";
 import { type Content, isJson, matches } from "./encoding.js";
 import { OverlayError } from "./error.js";
+import { exactly, parseJson } from "./json.js";
 import { GAP, POSITION } from "./subscription.js";
 import { MAX_TIMER } from "./time.js";
 import { type Request, type Response, type StreamRequest, Transport } from "./transport.js";
@@ -38,7 +39,7 @@ function json(members: object): Response {
 
 function messageData({ type, bytes }: Content): object {
   const buffer = Buffer.from(bytes);
-  if (isJson(type)) return { data: JSON.parse(buffer.toString()) as unknown };
+  if (isJson(type)) return { data: parseJson(buffer.toString()) };
   return type.startsWith("text/") ? { data: buffer.toString() } : { data_base64: buffer.toString("base64") };
 }
 
@@ -49,7 +50,11 @@ function entry(key: string, { version, expires, type, bytes }: Stored): object {
 function push(connection: Connection<unknown>, event: object): void {
   if (connection.unread >= MAX_UNREAD) connection.end(new Error("the reader is too far behind"));
   // No line waits anywhere else, so the deadline never comes.
-  else connection.push(JSON.stringify(event), Infinity);
+  else
+    connection.push(
+      JSON.stringify(event, (_, value) => exactly(value)),
+      Infinity,
+    );
 }
 
 /** Resolves once the prompt readers have handled the event, so that a test need not wait for them. */

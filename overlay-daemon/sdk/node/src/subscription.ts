@@ -17,7 +17,7 @@ const MAX_SEEN = 10_000;
 export interface Message {
   type: "message";
   topic: string;
-  /** Parsed JSON, a string for text, or else a `Buffer`. */
+  /** Parsed JSON, a string for text, or else a `Buffer`. In JSON, an integer beyond 2^53 is a `BigInt`. */
   data: unknown;
   id: string;
   sender?: string;
@@ -211,11 +211,10 @@ export class Subscription implements AsyncIterable<Message | Gap> {
 
   #handle(event: CloudEvent, connection: Connection<CloudEvent>): (Message | Gap)[] {
     if (event.overlaytopic !== undefined) {
-      this.#transport.checkIntegers(event.overlaytopic, event.data);
       return this.#remember(event) ? unpack(event, event.overlaytopic) : [];
     }
     if (event.type === GAP) {
-      return [{ type: "gap", topic: event.subject, missed: (event.data as { missed: number }).missed }];
+      return [{ type: "gap", topic: event.subject, missed: Number((event.data as { missed: unknown }).missed) }];
     }
     handleNotice(event, connection);
     return [];

@@ -3,8 +3,9 @@
 import { setMaxListeners } from "node:events";
 import type { IncomingHttpHeaders } from "node:http";
 import type { Connection } from "./connection.js";
-import { type Content, hasRoundedInteger } from "./encoding.js";
+import type { Content } from "./encoding.js";
 import type { OverlayError } from "./error.js";
+import { parseJson } from "./json.js";
 import type { CallOptions } from "./options.js";
 
 /** The same warning is logged only once in so many milliseconds. */
@@ -59,24 +60,16 @@ export abstract class Transport {
 
   /** Returns the members of the answer, and logs its warnings. */
   async sendForJson<T>(request: Request): Promise<T> {
-    const members = JSON.parse((await this.send(request)).body.toString()) as T & { warnings?: string[] };
+    const members = parseJson((await this.send(request)).body.toString()) as T & { warnings?: string[] };
     for (const warning of members.warnings ?? []) this.warn(warning);
     return members;
   }
 
-  /** Warnings of one `kind` count as the same. */
-  warn(text: string, kind = text): void {
-    if (performance.now() < (this.#warned.get(kind) ?? 0)) return;
+  warn(text: string): void {
+    if (performance.now() < (this.#warned.get(text) ?? 0)) return;
     if (this.#warned.size >= 64) this.#warned.clear();
-    this.#warned.set(kind, performance.now() + WARNING_INTERVAL);
+    this.#warned.set(text, performance.now() + WARNING_INTERVAL);
     process.emitWarning(text, "OverlayWarning");
-  }
-
-  /** Warns if parsing has rounded an integer in the data of a key or topic. */
-  checkIntegers(name: string, data: unknown): void {
-    if (!hasRoundedInteger(data)) return;
-    const advice = "let its writer send it as a string";
-    this.warn(`${name} has an integer beyond 2^53, such as a 64-bit id, which JavaScript rounds: ${advice}`, "rounded");
   }
 
   close(): void {

@@ -4,6 +4,7 @@ import { batches, fits } from "./batches.js";
 import type { Connection } from "./connection.js";
 import { isJson, matches, repeated } from "./encoding.js";
 import { describe, OverlayError } from "./error.js";
+import { parseJson } from "./json.js";
 import { CALL, type CallOptions, checkOptions } from "./options.js";
 import { Stream } from "./stream.js";
 import { onLimit, TIMEOUT } from "./time.js";
@@ -16,7 +17,7 @@ const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 /** The content of a key. */
 export interface Value {
-  /** Parsed JSON, a string for `text/*`, or else a `Buffer`. */
+  /** Parsed JSON, a string for `text/*`, or else a `Buffer`. In JSON, an integer beyond 2^53 is a `BigInt`. */
   data: unknown;
   /** Later versions sort higher. */
   version: string;
@@ -93,7 +94,7 @@ export async function get(transport: Transport, key: string, options: CallOption
   const version = String(headers["overlay-version"]);
   const type = headers["content-type"] ?? "";
   const entry = { key, version, content_type: type, expires: headers["overlay-expires"]?.toString() };
-  return { value: newValue(transport, entry, decode(body, type)), current };
+  return { value: newValue(entry, decode(body, type)), current };
 }
 
 /** @internal */
@@ -116,15 +117,14 @@ export async function list(
     await Promise.all(batch.map(read));
   }
   for (const entry of members.values) {
-    const answer = large.get(entry) ?? { value: inlineValue(transport, entry), current: true };
+    const answer = large.get(entry) ?? { value: inlineValue(entry), current: true };
     if (answer.value) listing.values.set(entry.key, answer.value);
     listing.current &&= answer.current;
   }
   return listing;
 }
 
-function newValue(transport: Transport, entry: Entry, data: unknown): Value {
-  transport.checkIntegers(entry.key, data);
+function newValue(entry: Entry, data: unknown): Value {
   const value = { data, version: entry.version };
   Object.defineProperty(value, "contentType", { value: entry.content_type || UNTYPED });
   return Object.defineProperty(value, "expires", { value: entry.expires ? new Date(entry.expires) : undefined });
@@ -132,7 +132,7 @@ function newValue(transport: Transport, entry: Entry, data: unknown): Value {
 
 function decode(content: Buffer, contentType: string): unknown {
   try {
-    if (isJson(contentType)) return JSON.parse(utf8.decode(content).replace(/^\uFEFF/, ""));
+    if (isJson(contentType)) return parseJson(utf8.decode(content).replace(/^\uFEFF/, ""));
     return /^text\//i.test(contentType) ? utf8.decode(content) : content;
   } catch {
     return content;
@@ -140,10 +140,10 @@ function decode(content: Buffer, contentType: string): unknown {
 }
 
 /** The value in a list or watch, in the same form as a read of its key has it. */
-function inlineValue(transport: Transport, entry: Entry): Value {
+function inlineValue(entry: Entry): Value {
   const { content_type: type = "", data, data_base64: base64 } = entry;
-  if (base64 !== undefined) return newValue(transport, entry, decode(Buffer.from(base64, "base64"), type));
-  return newValue(transport, entry, isJson(type) ? data : decode(Buffer.from(data as string), type));
+  if (base64 !== undefined) return newValue(entry, decode(Buffer.from(base64, "base64"), type));
+  return newValue(entry, isJson(type) ? data : decode(Buffer.from(data as string), type));
 }
 
 function remembersSince(state: State): Date | undefined {
@@ -290,7 +290,7 @@ export class Watch {
   #value(entry: Entry, answer?: Answer): Value {
     const known = this.#known(entry);
     if (known) return known;
-    if (!entry.object) return inlineValue(this.#transport, entry);
+    if (!entry.object) return inlineValue(entry);
     // The events that are waiting may be older than this answer, and would turn the map back.
     if (answer?.value?.version !== entry.version) throw new Error(`${entry.key} has changed before its download`);
     return answer.value;

@@ -61,6 +61,8 @@ class OddLine:
     """The answer is a stream that claims to be current, and has this line."""
 
     line: str
+    # If there is one, this line follows twice a second.
+    heartbeat: str | None = None
 
 
 class Relay(socketserver.ThreadingTCPServer):
@@ -119,6 +121,9 @@ class Handler(socketserver.StreamRequestHandler):
         if isinstance(fault, OddLine):
             self.wfile.write(f"HTTP/1.1 200 OK\r\nOverlay-Current: true\r\n\r\n{fault.line}\n".encode())
             # The application has to end the connection.
+            while fault.heartbeat:
+                time.sleep(0.5)
+                self.wfile.write(f"{fault.heartbeat}\n".encode())
             self.rfile.read()
             return
         if isinstance(fault, str):

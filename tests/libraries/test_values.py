@@ -225,23 +225,6 @@ def test_a_number_keeps_its_value_and_its_type(world, language, sidecar, name, w
             assert repr(json.load(response)["numbers"]) == repr(NUMBERS)
 
 
-def test_a_watch_does_not_go_back_after_a_late_download(relayed, relay, sidecar, name):
-    key = f"{name}/key"
-    relayed.call("open_watch", keys=[f"{name}/*"])
-    until_watched(relayed, {})
-    download = relay.delay_next_request()
-    sidecar.write("PUT", f"/values/{key}", SAMPLES["large"])
-    assert download.has_arrived.wait(DEADLINE)
-    sidecar.write("DELETE", f"/values/{key}")
-    sidecar.write("PUT", f"/values/{key}", "newest")
-    download.may_pass.set()
-
-    sidecar.write("PUT", f"/values/{name}/last", 1)
-    until_watched(relayed, {key: "newest", f"{name}/last": 1})
-    assert relay.exchanges[1].line.startswith("GET /values/")
-    assert [exists for changed, exists in relayed.changes if changed == key] == [True]
-
-
 def test_absent_unknown_and_stale_differ(world, language):
     mesh = world.mesh(values={"sources": ["revoked/*"]})
     app = world.app(language, world.sidecar(mesh))

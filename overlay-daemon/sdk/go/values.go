@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// A Value is the content of a key. Don't modify the Data of one that a [Watch] has.
+// A Value is the content of a key. A [Watch] copies Data of up to 64 KiB for each caller. Larger Data is shared,
+// so don't modify it.
 type Value struct {
 	// Data is JSON, text or bytes, as ContentType says.
 	Data        []byte

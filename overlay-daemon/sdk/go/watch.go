@@ -1,6 +1,7 @@
 package overlay
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -10,6 +11,13 @@ import (
 	"slices"
 	"sync"
 	"time"
+)
+
+const (
+	// A current stream has mentioned within this time what a download has found, since it is at most maxLag behind.
+	mentionTimeout = maxLag + time.Second
+	// Bytes can't be frozen, so each caller gets a copy. Beyond this size that would cost too much.
+	maxCopiedBytes = 64 << 10
 )
 
 // A WatchOption configures [Client.Watch].
@@ -35,6 +43,10 @@ type Watch struct {
 	isLoading bool
 	// The batch of entries that wait to be downloaded together. It begins with a large value.
 	deferred []entry
+	// The keys for which a download has found a later state than its event had, and when.
+	ahead map[string]instant
+	// When to look for old ones among those.
+	checkAheadAt instant
 
 	// Only the watch's goroutine writes these.
 	mu             sync.RWMutex
@@ -90,7 +102,7 @@ func (w *Watch) Get(key string) Answer {
 	defer w.mu.RUnlock()
 	answer := Answer{Current: isWatched && w.Current()}
 	if value, exists := w.values[key]; exists {
-		answer.Value = &value
+		answer.Value = new(forCaller(value))
 	}
 	return answer
 }
@@ -99,7 +111,22 @@ func (w *Watch) Get(key string) Answer {
 func (w *Watch) List() Listing {
 	w.mu.RLock()
 	defer w.mu.RUnlock()
-	return Listing{maps.Clone(w.values), w.Current(), w.remembersSince}
+	values := make(map[string]Value, len(w.values))
+	for key, value := range w.values {
+		values[key] = forCaller(value)
+	}
+	return Listing{values, w.Current(), w.remembersSince}
+}
+
+// forCaller returns what one caller gets of a value in the map.
+func forCaller(value Value) Value {
+	if len(value.Data) <= maxCopiedBytes {
+		value.Data = bytes.Clone(value.Data)
+	} else {
+		// Otherwise, two callers would append into the same memory.
+		value.Data = slices.Clip(value.Data)
+	}
+	return value
 }
 
 // Close stops following. The map keeps its values, and is no longer current.
@@ -109,6 +136,7 @@ func (w *Watch) connect(ctx context.Context) error {
 	w.unconfirmed = maps.Clone(w.values)
 	w.isLoading = true
 	w.deferred = nil
+	w.ahead = map[string]instant{}
 	return w.stream.connect(ctx, "/values", url.Values{"key": w.keys, "watch": {"true"}})
 }
 
@@ -125,6 +153,9 @@ type watchEvent struct {
 func (w *Watch) handleNext(c *connection) error {
 	var change watchEvent
 	if err := c.read(c.ctx, &change); err != nil {
+		return err
+	}
+	if err := w.checkAhead(c); err != nil {
 		return err
 	}
 	if deferred := w.deferred; len(deferred) > 0 && (change.Type != "set" || !fits(deferred, &change.entry)) {
@@ -145,7 +176,10 @@ func (w *Watch) handleNext(c *connection) error {
 		}
 		return w.set(&change.entry, nil)
 	case "delete", "expire":
-		w.put(change.Key, nil)
+		if !w.isOvertaken(&change.entry) {
+			delete(w.ahead, change.Key)
+			w.put(change.Key, nil)
+		}
 	case "synced", "unsynced":
 		w.isLoading = false
 		isSynced := change.Type == "synced"
@@ -165,11 +199,39 @@ func (w *Watch) handleNext(c *connection) error {
 	return nil
 }
 
+// checkAhead finds a download that has come from another sidecar behind a proxy, which did not have the key yet.
+func (w *Watch) checkAhead(c *connection) error {
+	if len(w.ahead) == 0 {
+		return nil
+	}
+	at := now()
+	if at < w.checkAheadAt || !c.isCurrentAt(at) {
+		return nil
+	}
+	w.checkAheadAt = at + time.Second
+	for key, since := range w.ahead {
+		if at > since+mentionTimeout {
+			return disagreement(key)
+		}
+	}
+	return nil
+}
+
+func disagreement(key string) error {
+	return fmt.Errorf("the download of %s disagrees with the watch", key)
+}
+
+// isOvertaken reports whether a download has brought a later value. The event would turn the map back.
+func (w *Watch) isOvertaken(e *entry) bool {
+	_, isAhead := w.ahead[e.Key]
+	return isAhead && e.Version < w.values[e.Key].Version
+}
+
 func (w *Watch) isKnown(e *entry) bool { return w.values[e.Key].Version == e.Version }
 
 // setAll applies the entries in order, up to the first whose download has failed.
 func (w *Watch) setAll(batch []entry) error {
-	unknown := slices.DeleteFunc(slices.Clone(batch), func(e entry) bool { return e.Object == "" || w.isKnown(&e) })
+	unknown := slices.DeleteFunc(slices.Clone(batch), func(e entry) bool { return e.Object == "" || w.isKnown(&e) || w.isOvertaken(&e) })
 	large := w.stream.client.download(w.stream.ctx, unknown, defaultTimeout)
 	for index := range batch {
 		if err := w.set(&batch[index], large); err != nil {
@@ -180,22 +242,36 @@ func (w *Watch) setAll(batch []entry) error {
 }
 
 func (w *Watch) set(e *entry, large map[string]*downloadResult) error {
-	if w.isKnown(e) {
+	if w.isOvertaken(e) {
+		return nil
+	}
+	_, wasAhead := w.ahead[e.Key]
+	delete(w.ahead, e.Key)
+	_, exists := w.values[e.Key]
+	// An absence has no version, so only another read tells whether this event is older.
+	wasFoundAbsent := wasAhead && !exists
+	switch {
+	case w.isKnown(e):
 		delete(w.unconfirmed, e.Key)
-		return nil
+	case e.Object != "" || wasFoundAbsent:
+		if large[e.Key] == nil {
+			large = w.stream.client.download(w.stream.ctx, []entry{*e}, defaultTimeout)
+		}
+		return w.putDownload(e, large[e.Key])
+	default:
+		w.put(e.Key, new(e.inlineValue()))
 	}
-	if e.Object == "" {
-		value := e.inlineValue()
-		w.put(e.Key, &value)
-		return nil
-	}
-	answer := large[e.Key]
-	if answer.err != nil {
+	return nil
+}
+
+func (w *Watch) putDownload(e *entry, answer *downloadResult) error {
+	switch value := answer.Value; {
+	case answer.err != nil:
 		return answer.err
-	}
-	// The events that are waiting may be older than this answer, and would turn the map back.
-	if answer.Value == nil || answer.Value.Version != e.Version {
-		return fmt.Errorf("%s has changed before its download", e.Key)
+	case value == nil && !answer.Current, value != nil && value.Version < e.Version:
+		return disagreement(e.Key)
+	case value == nil || value.Version != e.Version:
+		w.ahead[e.Key] = now()
 	}
 	w.put(e.Key, answer.Value)
 	return nil
@@ -218,7 +294,11 @@ func (w *Watch) put(key string, value *Value) {
 		delete(w.values, key)
 	}
 	w.mu.Unlock()
-	if w.onChange != nil {
-		w.onChange(key, value)
+	if w.onChange == nil {
+		return
 	}
+	if value != nil {
+		value = new(forCaller(*value))
+	}
+	w.onChange(key, value)
 }

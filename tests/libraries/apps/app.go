@@ -243,6 +243,21 @@ func onChange(key string, v *overlay.Value) {
 	time.Sleep(time.Duration(pause.Load()))
 }
 
+// spoilWatch overwrites all data that a new watch gives it, and returns where that has come from.
+func spoilWatch(ctx context.Context, key string) (sources []string, err error) {
+	spoil := func(source string, v *overlay.Value) {
+		copy(v.Data, strings.Repeat("1", len(v.Data)))
+		sources = append(sources, source)
+	}
+	watch, err = client.Watch(ctx, []string{key}, overlay.OnChange(func(_ string, v *overlay.Value) { spoil("callback", v) }))
+	if err != nil {
+		return nil, err
+	}
+	spoil("get", watch.Get(key).Value)
+	spoil("list", new(watch.List().Values[key]))
+	return sources, nil
+}
+
 // readWhile returns when the last read began that has got the value.
 func readWhile(ctx context.Context, key, value string) (lastRead any, err error) {
 	for {
@@ -370,6 +385,10 @@ func run(ctx context.Context, c command) (result any, err error) {
 		return listing(found), err
 	case "open_watch":
 		watch, err = client.Watch(ctx, c.Keys, overlay.OnChange(onChange))
+	case "spoil_watch":
+		return spoilWatch(ctx, c.Key)
+	case "shares_memory":
+		result = &watch.Get(c.Key).Value.Data[0] == &watch.Get(c.Key).Value.Data[0]
 	case "watched":
 		result = listing(watch.List())
 	case "watched_key":

@@ -85,6 +85,17 @@ async function onChange(key, value) {
   if (pause) await sleep(pause);
 }
 
+/** Tries to change all that can be reached from an object. */
+function spoil(item) {
+  if (Buffer.isBuffer(item)) return void item.fill(0);
+  if (typeof item !== "object" || item === null) return;
+  for (const [name, member] of Object.entries(item)) {
+    spoil(member);
+    Reflect.set(item, name, "spoiled");
+  }
+  Reflect.set(item, Array.isArray(item) ? item.length : "added", "spoiled");
+}
+
 const commands = {
   connect({ url, token }) {
     open.client = new Client({ url, token });
@@ -151,6 +162,18 @@ const commands = {
   async open_watch({ keys }) {
     open.watch = await open.client.watch(keys, { onChange });
   },
+  async spoil_watch({ key }) {
+    const values = {};
+    open.watch = await open.client.watch(key, { onChange: (_, value) => (values.callback = value) });
+    values.get = open.watch.get(key).value;
+    values.list = open.watch.list().values.get(key);
+    for (const each of Object.values(values)) {
+      each.expires.setTime(0);
+      spoil(each);
+    }
+    return Object.keys(values);
+  },
+  shares_memory: ({ key }) => open.watch.get(key).value.data === open.watch.get(key).value.data,
   watched: () => listing(open.watch.list()),
   watched_key: ({ key }) => answer(open.watch.get(key)),
   async ends({ key }) {

@@ -1,8 +1,10 @@
 """Converts between the suite's JSON and the types of the Python library."""
 
+import copy
 import itertools
 import json
 import logging
+import pickle
 import threading
 import traceback
 from concurrent.futures import Future, InvalidStateError
@@ -78,6 +80,36 @@ def listing(listing):
     since = listing.remembers_since and round(listing.remembers_since.timestamp() * 1000)
     values = {key: value(each) for key, each in listing.values.items()}
     return {"values": values, "current": listing.current, "remembers_since": since}
+
+
+def spoil(data):
+    """Tries each way to change parsed JSON. It must still pass for plain JSON, and a copy must take changes."""
+    assert isinstance(data, dict | list | bytes | str | int)
+    if not isinstance(data, dict | list):
+        return
+    for item in list(data.values() if isinstance(data, dict) else data):
+        spoil(item)
+    assert json.loads(json.dumps(data)) == pickle.loads(pickle.dumps(data)) == data
+    copy.deepcopy(data).clear()
+    if isinstance(data, dict):
+        key = next(iter(data))
+        changes = ["data[key] = 0", "del data[key]", "data |= {1: 1}", "data.pop(key)", "data.popitem()"]
+        changes += ["data.setdefault(1)", "data.update(b=1)"]
+    else:
+        key = 0
+        changes = ["data[:] = []", "del data[0]", "data += [1]", "data *= 2", "data.pop()", "data.remove(data[0])"]
+        changes += ["data.append(1)", "data.extend([1])", "data.insert(0, 1)", "data.reverse()", "data.sort(key=str)"]
+    for change in [*changes, "data.clear()"]:
+        with suppress(TypeError, LookupError):
+            exec(change, {"data": data, "key": key})
+
+
+def spoil_all(watch, key, of_callback):
+    """Returns where the values have come from."""
+    values = {"callback": of_callback, "get": watch.get(key).value, "list": watch.list().values[key]}
+    for each in values.values():
+        spoil(each.data)
+    return list(values)
 
 
 class Database:

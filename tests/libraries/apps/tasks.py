@@ -22,6 +22,7 @@ from conversions import (
     outcome_of_load,
     parse,
     send,
+    spoil_all,
 )
 from rustyonions_overlay import AsyncClient
 
@@ -135,6 +136,11 @@ class App:
             await asyncio.sleep(self.pause)
 
         self.watch = await self.client.watch(*keys, on_change=on_change)
+
+    async def spoil_watch(self, key):
+        seen = {}
+        self.watch = await self.client.watch(key, on_change=seen.__setitem__)
+        return spoil_all(self.watch, key, seen[key])
 
     async def watched(self):
         return listing(self.watch.list())

@@ -23,6 +23,7 @@ from conversions import (
     outcome_of_load,
     parse,
     send,
+    spoil_all,
 )
 from rustyonions_overlay import Client
 
@@ -124,6 +125,11 @@ class App:
             time.sleep(self.pause)
 
         self.watch = self.client.watch(*keys, on_change=on_change)
+
+    def spoil_watch(self, key):
+        seen = {}
+        self.watch = self.client.watch(key, on_change=seen.__setitem__)
+        return spoil_all(self.watch, key, seen[key])
 
     def watched(self):
         return listing(self.watch.list())

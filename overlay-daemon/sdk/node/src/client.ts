@@ -8,7 +8,8 @@ import { publish, Publisher, type PublisherOptions } from "./publisher.js";
 import { type ClientOptions, Sidecar } from "./sidecar.js";
 import { type SubscribeOptions, Subscription } from "./subscription.js";
 import type { Transport } from "./transport.js";
-import { type Answer, get, list, type Listing, valuePath, Watch, type WatchOptions } from "./values.js";
+import { type Answer, get, list, type Listing, valuePath } from "./values.js";
+import { Watch, type WatchOptions } from "./watch.js";
 
 export interface PublishOptions extends CallOptions {
   /** Any name, by which subscribers can recognise the message. */

@@ -8,4 +8,5 @@ export type { CallOptions } from "./options.js";
 export type { Publisher, PublisherOptions } from "./publisher.js";
 export type { ClientOptions } from "./sidecar.js";
 export type { Gap, Message, SubscribeOptions, Subscription } from "./subscription.js";
-export type { Answer, Listing, Value, Watch, WatchOptions } from "./values.js";
+export type { Answer, Listing, Value } from "./values.js";
+export type { Watch, WatchOptions } from "./watch.js";

@@ -7,9 +7,11 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Self
 
+from . import _clock
 from ._connection import Connection, Event
 from ._downloads import Results, answer_or_raise, download, fits, large_keys
 from ._encoding import repeated
+from ._frozen import frozen
 from ._process import LibraryThread, PerProcess, may_leave_threads, warn
 from ._sidecar import TIMEOUT, OverlayError, Request, Sidecar
 from ._stream import Follower, doubt_of, stream_request
@@ -18,6 +20,8 @@ from ._waiting import Sleeps, Wake, block, is_loop_running, suspend
 
 # After a fork, reads wait for the values until so long after the first read.
 _FORK_TIMEOUT = 1.0
+# A current stream has mentioned within so many seconds what a download has found, since it is at most 5 s behind.
+_MENTION_TIMEOUT = 6.0
 
 
 def matches(name: str, patterns: Sequence[str]) -> bool:
@@ -44,6 +48,8 @@ class _Map(Follower):
         # The batch of `set` events that wait to be downloaded together. It begins with a large value. Only the first
         # values of a connection can wait, since `synced` or `unsynced` is sure to follow them. It is None afterwards.
         self._deferred: list[Event] | None = None
+        # The keys for which a download has found a later state than its event had, and when. The oldest comes first.
+        self._ahead: dict[str, float] = {}
 
     @property
     def runs_callbacks(self) -> bool:
@@ -51,6 +57,7 @@ class _Map(Follower):
 
     def request(self) -> Request:
         self._unconfirmed = set(self.values)
+        self._ahead = {}
         # Without threads, a batch is no faster, and would outlast the deadline of a visit.
         self._deferred = [] if may_leave_threads() else None
         deadline = None if self.has_connected else self.opening_deadline
@@ -62,6 +69,7 @@ class _Map(Follower):
             self.close()
 
     def handle(self, event: Event, connection: Connection) -> None:
+        self._check_ahead(connection)
         deferred = self._deferred
         is_set = event["type"] == "set"
         if deferred and not (is_set and fits(deferred, event)):
@@ -76,10 +84,8 @@ class _Map(Follower):
         match event["type"]:
             case "set" if "object" in event:
                 self._set_all([event])
-            case "set":
-                self._put(event["key"], self._known(event) or inline_value(event))
-            case "delete" | "expire":
-                self._put(event["key"], None)
+            case "set" | "delete" | "expire":
+                self._apply(event, {})
             case "synced":
                 for key in sorted(self._unconfirmed):
                     self._put(key, None)
@@ -94,24 +100,53 @@ class _Map(Follower):
             case "error":
                 raise ConnectionError(event["detail"])
 
-    def _known(self, event: Event) -> Value | None:
+    def _check_ahead(self, connection: Connection) -> None:
+        """Behind a proxy, a download may have come from another sidecar, which did not have the key yet."""
+        key = next(iter(self._ahead), None)
+        if key is not None and connection.current and _clock.now() > self._ahead[key] + _MENTION_TIMEOUT:
+            raise ConnectionError(f"the download of {key} disagrees with the watch")
+
+    def _is_known(self, event: Event) -> bool:
         known = self.values.get(event["key"])
-        return known if known and known.version == event["version"] else None
+        return known is not None and known.version == event["version"]
+
+    def _is_overtaken(self, event: Event) -> bool:
+        """Whether a download has brought a later value. The event would turn the map back."""
+        known = self.values.get(event["key"]) if event["key"] in self._ahead else None
+        return known is not None and event["version"] < known.version
 
     def _set_all(self, batch: list[Event]) -> None:
         """Applies the events in order, up to the first whose download has failed."""
-        large = download(self.sidecar, large_keys(event for event in batch if not self._known(event)), TIMEOUT)
+        new = (event for event in batch if not self._is_known(event) and not self._is_overtaken(event))
+        large = download(self.sidecar, large_keys(new), TIMEOUT)
         for event in batch:
-            self._put(event["key"], self._known(event) or self._new_value(event, large))
+            self._apply(event, large)
 
-    def _new_value(self, event: Event, large: Results) -> Value:
-        if "object" not in event:
-            return inline_value(event)
-        answer = answer_or_raise(large[event["key"]])
-        # The events that are waiting may be older than this answer, and would turn the map back.
-        if not answer.value or answer.value.version != event["version"]:
-            raise ConnectionError(f"{event['key']} has changed before its download")
-        return answer.value
+    def _apply(self, event: Event, large: Results) -> None:
+        key = event["key"]
+        if self._is_overtaken(event):
+            return
+        # An absence has no version, so only another read tells whether this event is older.
+        was_found_absent = self._ahead.pop(key, None) is not None and key not in self.values
+        if event["type"] != "set":
+            self._put(key, None)
+        elif self._is_known(event):
+            self._unconfirmed.discard(key)
+        elif "object" in event or was_found_absent:
+            results = large if key in large else download(self.sidecar, [key], TIMEOUT)
+            self._put_download(event, answer_or_raise(results[key]))
+        else:
+            self._put(key, inline_value(event))
+
+    def _put_download(self, event: Event, answer: Answer) -> None:
+        key = event["key"]
+        value = answer.value
+        is_stale = value.version < event["version"] if value else not answer.current
+        if is_stale:
+            raise ConnectionError(f"the download of {key} disagrees with the watch")
+        if not value or value.version != event["version"]:
+            self._ahead[key] = _clock.now()
+        self._put(key, value)
 
     def _put(self, key: str, value: Value | None) -> None:
         self._unconfirmed.discard(key)
@@ -119,6 +154,8 @@ class _Map(Follower):
         if self.is_closed or self.values.get(key) == value:
             return
         if value:
+            # No caller has had this value yet.
+            object.__setattr__(value, "data", frozen(value.data))
             self.values[key] = value
         else:
             del self.values[key]
@@ -131,7 +168,7 @@ class _Map(Follower):
 
 
 class Watch:
-    """A map in memory that follows keys and prefixes. Threads and tasks may read it.
+    """A map in memory that follows keys and prefixes. Threads and tasks may read it, so its JSON is frozen.
 
     Reads do no I/O and don't wait, with one exception: a forked process begins with an empty map, so its first reads
     wait for the values, for at most 1 s in all. They never do so in a callback or a running event loop.

@@ -3,8 +3,9 @@
 import assert from "node:assert/strict";
 import { Client } from "@rustyonions/overlay";
 
-let now = performance.now();
-const origin = Date.now() - now;
+// As with fake timers in a process that has run for a minute.
+let now = 0;
+const origin = Date.now() + 60_000;
 globalThis.performance.now = () => now;
 Date.now = () => origin + now;
 

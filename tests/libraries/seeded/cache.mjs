@@ -15,8 +15,8 @@ const STEPS = 300;
 const situations = {};
 const count = (situation, times = 1) => (situations[situation] = (situations[situation] ?? 0) + times);
 
-let now = Math.ceil(performance.now());
-const origin = Date.now() - now;
+let now = 0;
+const origin = Date.now();
 const timers = new Set();
 globalThis.performance.now = () => now;
 Date.now = () => origin + now;

@@ -7,11 +7,12 @@ const COMPARE_EVERY = 1;
 /** The clocks are read one after the other, so their difference always varies a little. */
 const TOLERANCE = 1_000;
 
-const state = { compareAt: performance.now(), asleep: 0, difference: Date.now() - performance.now() };
+const state = { comparedAt: performance.now(), asleep: 0, difference: Date.now() - performance.now() };
 
 function now(): number {
   const running = performance.now();
-  if (running >= state.compareAt) compare(running);
+  // The fake timers of a test set that clock back.
+  if (Math.abs(running - state.comparedAt) >= COMPARE_EVERY) compare(running);
   return running + state.asleep;
 }
 
@@ -25,7 +26,7 @@ function compare(running: number): void {
   const difference = Date.now() - running;
   if (difference - state.difference > TOLERANCE) state.asleep += difference - state.difference;
   state.difference = difference;
-  state.compareAt = running + COMPARE_EVERY;
+  state.comparedAt = running;
 }
 
 export const clock = { now, slept };

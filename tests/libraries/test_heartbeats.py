@@ -3,6 +3,7 @@
 import threading
 from contextlib import contextmanager
 
+import pytest
 from mesh import DEADLINE, until
 from relay import OddLine
 
@@ -52,6 +53,32 @@ def test_it_is_current_only_with_heartbeats(app, sidecar, name):
         assert app.call("reason", what="cache") is None
     until_reason(app, "no_relay")
     assert app.lookup("a") == ("new", "database")
+
+
+@pytest.mark.slow
+def test_an_outage_that_lasts_gets_one_line_and_its_end_another(app, sidecar, name):
+    def lines():
+        return [line.partition(f"the cache of {name} ")[2] for line in app.process.log().splitlines() if name in line]
+
+    clock = sidecar.witness(f"{name}.quiet")
+    app.call("open_cache", topic=name, require_relay=True)
+    until_reason(app, "no_relay")
+    until(lines)
+    clock.outlast_deadline()
+    with vouching(sidecar, name):
+        until(lambda: len(lines()) > 1)
+        app.call("close", what="cache")
+    for _ in range(2):
+        clock.outlast_deadline()
+    began, ended = lines()
+    assert began.startswith("is not current, so all reads go to its loader: no_relay")
+    assert ended.startswith("is current again after")
+
+
+def test_a_cache_without_a_sidecar_logs_its_reason(app, sidecar, name):
+    app.fill(name)
+    sidecar.process.end()
+    until(lambda: f"{name} is not current, so all reads go to its loader: disconnected" in app.process.log())
 
 
 def test_a_late_heartbeat_revives_no_entry_and_no_load(app, sidecar, name):

@@ -111,6 +111,25 @@ def test_the_examples_for_values_and_messages_work(tmp_path, language):
     assert printed == ("20\n" if language == "python" else "") + "orders.new 7\n3 4\n"
 
 
+def test_the_example_for_prometheus_exports_the_counts_and_the_reason(tmp_path):
+    (example,) = blocks(section("Statistics"), "python")
+    (tmp_path / "main.py").write_text(f"""
+from prometheus_client import generate_latest
+from rustyonions_overlay import Client
+client = Client.in_memory()
+prices = client.cache("prices", len)
+{example}
+for _ in range(3): prices.get("tea")
+print(generate_latest().decode())
+client.set_current(False)
+print(generate_latest().decode())
+""")
+    lines = shell(tmp_path, f"{PYTHON} main.py", **use_built_package(tmp_path, "python")).splitlines()
+    assert {"prices_cache_hits_total 2.0", "prices_cache_entries 1.0"} <= set(lines)
+    states = [line for line in lines if line.startswith("prices_cache_state")]
+    assert states == [f'prices_cache_state{{reason="{reason}"}} 1.0' for reason in ["current", "partition"]]
+
+
 def test_the_example_for_tests_needs_no_sidecar(tmp_path):
     (example,) = blocks(section("Test your code"), "python")
     prelude = FRAMES["python"].partition("EXAMPLES")[0] + "from rustyonions_overlay import Client\n"
@@ -146,7 +165,7 @@ def test_a_project_in_rust_finds_all_our_crates_in_its_own_folder(tmp_path, work
 
 
 def test_no_example_of_the_page_is_left_out():
-    headings = ["Cache", "Values", "Messages", "Current", "Test your code", "Forks and asyncio"]
+    headings = ["Cache", "Statistics", "Values", "Messages", "Current", "Test your code", "Forks and asyncio"]
     for language in FILES:
         assert blocks(PAGE, language) == [block for each in headings for block in blocks(section(each), language)]
 

@@ -119,6 +119,8 @@ func NewCache[V any](client *Client, topic string, load func(ctx context.Context
 	if client.isInMemory {
 		// A test's first Get already uses the cache. This fails only if the client is closed.
 		_ = c.connect(c.stream.ctx)
+	} else {
+		go logOutages(c.stream.ctx, topic, c.Reason)
 	}
 	go c.stream.follow(c.connect, c.handleNext)
 	return c

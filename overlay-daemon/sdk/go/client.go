@@ -210,7 +210,9 @@ func (c *Client) warn(texts ...string) {
 		}
 		c.mu.Unlock()
 		if isDue {
-			slog.Warn("overlay: " + text)
+			logWarning(text)
 		}
 	}
 }
+
+func logWarning(text string) { slog.Warn("overlay: " + text) }

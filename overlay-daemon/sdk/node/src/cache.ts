@@ -9,6 +9,7 @@ import { Exchange } from "./exchange.js";
 import { Flight } from "./flight.js";
 import { needsFreshLoad, noteClosed, noteOpened } from "./nesting.js";
 import { CALL, type CallOptions, checkOptions } from "./options.js";
+import { logOutages } from "./outage.js";
 import { ALL, CLEAR, type Keys, Outbox } from "./outbox.js";
 import { read } from "./read.js";
 import { HEARTBEAT_LIFETIME, isHeartbeat } from "./relay.js";
@@ -267,6 +268,8 @@ export class Cache<V> {
       stores.delete(this.#store);
       noteClosed(this.#store);
     });
+    // A test's outage is no news to it.
+    if (!(this.#transport instanceof Exchange)) logOutages(this.#topic, () => this.reason, this.#stream.closed);
   }
 
   /** The client's other caches on this topic get the message too, but perhaps after the call has returned. */

@@ -33,6 +33,10 @@ export interface Response {
   body: Buffer;
 }
 
+export function emitWarning(text: string): void {
+  process.emitWarning(text, "OverlayWarning");
+}
+
 /** Answers the requests of one client. */
 export abstract class Transport {
   /** What must be closed with the client. */
@@ -69,7 +73,7 @@ export abstract class Transport {
     if (performance.now() < (this.#warned.get(text) ?? 0)) return;
     if (this.#warned.size >= 64) this.#warned.clear();
     this.#warned.set(text, performance.now() + WARNING_INTERVAL);
-    process.emitWarning(text, "OverlayWarning");
+    emitWarning(text);
   }
 
   close(): void {

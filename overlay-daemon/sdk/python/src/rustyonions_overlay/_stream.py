@@ -78,6 +78,9 @@ class Follower(ABC):
     @abstractmethod
     def handle_failure(self, error: Exception) -> None: ...
 
+    def handle_progress(self) -> None:  # noqa: B027
+        """It follows each event and each failure, which is about once a second unless the sidecar hangs."""
+
     @property
     def runs_callbacks(self) -> bool:
         return False
@@ -160,6 +163,7 @@ class Follower(ABC):
 
     def _note_failure(self, error: Exception) -> None:
         self.failure = error
+        self.handle_progress()
 
     def _catch_up(self) -> None:
         # A callback would wait for itself, or for the loop that this call blocks.
@@ -219,11 +223,12 @@ class Follower(ABC):
                 if self._waiters:
                     self._wake_waiters()
                 self.handle(connection.read(), connection)
+                self.handle_progress()
 
     def _recover(self, error: Exception) -> None:
         if self.is_closed:
             return
-        self.failure = error
+        self._note_failure(error)
         self.handle_failure(error)
         if not self.is_closed:
             is_expected = isinstance(error, (*BROKEN, OverlayError))

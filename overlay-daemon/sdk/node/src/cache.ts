@@ -7,7 +7,7 @@ import { matches, wellFormed } from "./encoding.js";
 import { OverlayError } from "./error.js";
 import { Exchange } from "./exchange.js";
 import { Flight } from "./flight.js";
-import { needsFreshLoad, noteClosed, noteOpened } from "./nesting.js";
+import { needsFreshLoad } from "./nesting.js";
 import { CALL, type CallOptions, checkOptions } from "./options.js";
 import { logOutages } from "./outage.js";
 import { ALL, CLEAR, type Keys, Outbox } from "./outbox.js";
@@ -263,11 +263,7 @@ export class Cache<V> {
   #register(): void {
     const stores = openStores.get(this.#transport) ?? new Map();
     openStores.set(this.#transport, stores.set(this.#store, this.#topic));
-    noteOpened(this.#store);
-    this.#stream.closed.addEventListener("abort", () => {
-      stores.delete(this.#store);
-      noteClosed(this.#store);
-    });
+    this.#stream.closed.addEventListener("abort", () => stores.delete(this.#store));
     // A test's outage is no news to it.
     if (!(this.#transport instanceof Exchange)) logOutages(this.#topic, () => this.reason, this.#stream.closed);
   }

@@ -20,11 +20,18 @@ function isLarge(value: number): boolean {
 
 function hasLargeNumber(data: unknown): boolean {
   // A value may have more levels than the call stack.
-  const pending: object[] = [[data]];
+  const pending: object[] = [];
+  const check = (member: unknown) => {
+    if (typeof member === "object" && member !== null) pending.push(member);
+    return typeof member === "number" && isLarge(member);
+  };
+  if (check(data)) return true;
   for (let item = pending.pop(); item; item = pending.pop()) {
-    for (const member of Array.isArray(item) ? item : Object.values(item)) {
-      if (typeof member === "number" && isLarge(member)) return true;
-      if (typeof member === "object" && member !== null) pending.push(member as object);
+    if (Array.isArray(item)) {
+      if (item.some(check)) return true;
+    } else {
+      // Unlike `Object.values`, this allocates nothing.
+      for (const name in item) if (check((item as Record<string, unknown>)[name])) return true;
     }
   }
   return false;

@@ -42,7 +42,8 @@ type Change =
 /** What one caller gets of a value in the map. */
 function forCaller(value: Value): Value {
   const { data } = value;
-  return data instanceof Buffer && data.length <= MAX_COPIED_BYTES ? withData(value, Buffer.from(data)) : value;
+  const isCopied = ArrayBuffer.isView(data) && data.byteLength <= MAX_COPIED_BYTES;
+  return isCopied ? withData(value, Buffer.from(data as Buffer)) : value;
 }
 
 function disagreement(key: string): Error {
@@ -233,7 +234,7 @@ export class Watch {
     this.#unconfirmed.delete(key);
     // One event can change many keys, and the watch may be closed between two of them.
     if (this.#stream.isClosed || this.#values.get(key)?.version === value?.version) return;
-    if (value && !(value.data instanceof Buffer)) freeze(value.data);
+    if (value && !ArrayBuffer.isView(value.data)) freeze(value.data);
     if (value) this.#values.set(key, Object.freeze(value));
     else this.#values.delete(key);
     try {

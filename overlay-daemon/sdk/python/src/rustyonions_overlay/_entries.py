@@ -107,8 +107,8 @@ class Entries[V](Follower):
     def hit(self, key: str) -> Entry[V] | None:
         # A call of `_clock.now` for each hit would cost too much.
         now = monotonic()
-        compare_at, asleep, _ = _clock.state
-        now = now + asleep if now < compare_at else _clock.now()
+        clock = _clock.state
+        now = now + clock.asleep if now < clock.compare_at else _clock.now()
         if now >= self.connection.current_until or now >= self._vouched_until:
             return None
         store = self.store

@@ -142,9 +142,15 @@ class ResponseReader:
             if data.find(b"\n", position) >= 0:
                 raise _malformed("a chunk has no size")
             return position
-        self._remaining = int(line[1], 16)
-        self._step = ResponseReader._read_chunk if self._remaining else ResponseReader._read_trailer
-        return line.end()
+        size = int(line[1], 16)
+        position = line.end()
+        # Most chunks of a stream are small, and have arrived whole.
+        if size and data.startswith(b"\r\n", position + size):
+            self._body.append(data[position : position + size])
+            return position + size + 2
+        self._remaining = size
+        self._step = ResponseReader._read_chunk if size else ResponseReader._read_trailer
+        return position
 
     def _read_chunk(self, data: bytes, position: int) -> int:
         if self._remaining:

@@ -179,6 +179,7 @@ class Watch:
     def __init__(self, sidecar: Sidecar, keys: Sequence[str], on_change: OnChange | None) -> None:
         self._sidecar = sidecar
         self._keys = [key for _, key in repeated("key", keys)]
+        self._prefixes = tuple(key[:-1] for key in self._keys if key.endswith("*"))
         self._on_change = on_change
         self._pid = os.getpid()
         self._is_closed = False
@@ -236,7 +237,8 @@ class Watch:
         # The map may change at any point, so it must be current both before and after the read.
         was_current = map.current
         value = map.values.get(key)
-        return Answer(value=value, current=was_current and map.current and matches(key, self._keys))
+        current = was_current and map.current and (key in self._keys or key.startswith(self._prefixes))
+        return Answer(value=value, current=current)
 
     def list(self) -> Listing:
         """Returns a copy of the map."""

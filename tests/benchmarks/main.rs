@@ -41,7 +41,7 @@ use machine::Cores;
 #[command(name = "tests/bench", bin_name = "tests/bench", version)]
 #[command(after_help = "`tests/bench scale` simulates meshes of 100 and 1,000 daemons.\n\
                         `tests/bench hits [COMMIT]` reads the libraries' caches, beside their peers and those of COMMIT.\n\
-                        `tests/bench commits` times a commit in PostgreSQL until the last of eight caches has it.\n\
+                        `tests/bench commits` measures PostgreSQL's triggers, and the time from a commit to eight caches.\n\
                         `tests/bench libraries` runs each feature of the libraries, beside Redis and NATS.\n\
                         `tests/bench picture` draws tests/docs/results.svg from tests/RESULTS.md.\n\
                         OVERLAY_PROGRAMS may name a folder with both programs, which are then not built.")]

@@ -362,6 +362,16 @@ groups:
         annotations:
           summary: Pods have run an older sidecar of mesh {{ or $labels.exported_namespace $labels.namespace }}/{{ $labels.name }} for a day.
           description: Restart them. overlay-operator check names them.
+      # A relay is known by its port's name, or for an hour by its last metrics. In an update, one ready pod is enough.
+      - alert: OverlayRelayNotVouching
+        expr: |
+          max by (namespace, job) (up{endpoint="overlay-relay"} or max_over_time(overlay_relay_ready[1h]))
+          unless max by (namespace, job) (overlay_relay_ready) == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: The relay {{ $labels.job }} is down, or does not vouch for all of its topics.
+          description: The caches of those topics are off, so the database gets their reads. The relay's log has the cause.
       - alert: OverlayUpgradeStuck
         expr: max by (namespace, exported_namespace, name) (max_over_time(overlay_operator_overlaynode_upgrade_rolling[2m])) == 1
         for: 1h

@@ -2,36 +2,31 @@ apiVersion: apps/v1
 kind: Deployment
 metadata: {name: prices-relay}
 spec:
-  # In an update, the old relay goes on until the new one has had time to begin.
-  minReadySeconds: 10
+  # An update then runs two relays, and ends the old one only when the new one vouches.
+  replicas: 1
+  strategy: {rollingUpdate: {maxSurge: 1, maxUnavailable: 0}}
   selector: {matchLabels: {app: prices-relay}}
   template:
     metadata:
       labels:
         app: prices-relay
-        # Adds the sidecar of the OverlayNode "mesh". It needs the permission to publish on the topic.
+        # Adds the sidecar of the OverlayNode "mesh". It needs the permission to publish on the topics.
         overlay.rustyonions.io/sidecar: mesh
     spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
-      # Your own image would contain the program and psycopg, and need neither this container nor the volumes.
-      initContainers:
-        - name: install
-          image: docker.io/library/python:3.15-slim
-          command: [python, -m, pip, install, --no-cache-dir, --target, /tmp/packages, -r, /app/requirements.txt]
-          securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-          volumeMounts: [{name: app, mountPath: /app}, {name: tmp, mountPath: /tmp}]
       containers:
         - name: relay
-          image: docker.io/library/python:3.15-slim
-          command: [python, /app/relay.py]
-          # The topic, and then its tables.
-          args: [prices, products]
+          # kustomization.yaml names the image.
+          image: overlay-relay
+          # It serves all topics of the database. To serve only one, add its name.
+          args: ["--listen=[$(POD_IP)]:9582"]
           env:
             - {name: DATABASE_URL, valueFrom: {secretKeyRef: {name: prices-relay, key: url}}}
-            - {name: PYTHONPATH, value: /tmp/packages}
-          resources: {requests: {cpu: 20m, memory: 64Mi}}
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+          # The alert OverlayRelayNotVouching knows a relay by the name of this port.
+          ports: [{name: overlay-relay, containerPort: 9582}]
+          readinessProbe: {httpGet: {path: /readyz, port: overlay-relay}, periodSeconds: 2}
+          # A restart doesn't help while the database or the mesh is down, so this asks only whether the process answers.
+          livenessProbe: {httpGet: {path: /metrics, port: overlay-relay}, timeoutSeconds: 5, failureThreshold: 6}
+          resources: {requests: {cpu: 50m, memory: 64Mi}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-          volumeMounts: [{name: app, mountPath: /app}, {name: tmp, mountPath: /tmp}]
-      volumes:
-        - {name: app, configMap: {name: prices-relay}}
-        - {name: tmp, emptyDir: {}}

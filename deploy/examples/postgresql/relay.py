@@ -1,17 +1,16 @@
-"""Passes the changes of PostgreSQL's tables on to the caches of a topic, and vouches for that with heartbeats.
+"""Passes the changes of PostgreSQL's tables on to the caches of their topics, and vouches for that with heartbeats.
 
-The tables need the triggers of trigger.sql. DATABASE_URL, or libpq's variables such as PGHOST, name the database.
-OVERLAY_URL and OVERLAY_TOKEN_FILE name the sidecar. The guide is overlay-daemon/docs/postgresql.md.
+The tables need the triggers of trigger.sql, which also says why no change is missed. DATABASE_URL, or libpq's variables
+such as PGHOST, name the database. OVERLAY_URL and OVERLAY_TOKEN_FILE name the sidecar. The guide is
+overlay-daemon/docs/postgresql.md.
 """
 
 import argparse
-import functools
 import http.client
 import json
 import logging
 import math
 import os
-import secrets
 import signal
 import sys
 import time
@@ -21,240 +20,194 @@ from typing import NamedTuple, NoReturn
 from urllib.parse import quote, urlsplit
 
 import psycopg
-from psycopg.conninfo import conninfo_to_dict
-from psycopg.rows import TupleRow
-from psycopg.sql import SQL, Identifier
+from database import Changes, Database, SessionError, connect, fault_of, one_line
+from health import Health, published
 
 # All times are in seconds.
-# A probe that is older than this gets no heartbeat, or a relay that lags would go on vouching.
-MAX_PROBE_AGE = 2
-# If a probe has not returned after this time, the relay starts again. The caches have emptied themselves by then.
-PROBE_TIMEOUT = 5
-PROBE_INTERVAL = 1
-# After a request, changes are collected for this time. A busy table then needs at most 50 requests a second.
-COLLECT_TIME = 0.02
-# Timeout for any call that hangs. The sidecar answers within 10 s.
-WATCHDOG = 15
-# Beyond this size, one `clear` replaces the keys that wait.
-MAX_BACKLOG_BYTES = 256 << 10
-
-log = logging.getLogger("relay")
+READ_INTERVAL = 0.05
+# Each check of the address and the catalogue leads to one heartbeat for each topic.
+CHECK_INTERVAL = 1
+# A check that is older than this gets no heartbeat, or a relay that lags would go on vouching.
+MAX_CHECK_AGE = 2
+# The sidecar answers within 10 s.
+SIDECAR_TIMEOUT = 15
 
 
 class Message(NamedTuple):
-    content_type: str
+    kind: str
     body: str
+    content_type: str = "application/json"
 
 
-CLEAR = Message("application/json", '{"clear":true}')
-HEARTBEAT = Message("application/vnd.rustyonions.overlay.heartbeat+json", "[]")
+CLEAR = Message("clear", '{"clear":true}')
+HEARTBEAT = Message("heartbeat", "[]", "application/vnd.rustyonions.overlay.heartbeat+json")
 
 
-class RelayError(Exception):
-    """The relay can't vouch for anything until it has started again."""
+class SidecarError(Exception):
+    """A request has failed in a way that concerns all topics."""
 
 
-class Relay:
-    """Decides what to publish. It has no connections and no clock, and is discarded after any failure.
-
-    A *probe* is a notification that the relay sends to itself. PostgreSQL delivers notifications in the order of their
-    commits, so a probe's return proves that all earlier changes have arrived.
-    """
+class Topics:
+    """Decides what to publish. It has no connections and no clock."""
 
     def __init__(self) -> None:
-        # Whether the last probe has returned too late for a heartbeat.
-        self.is_lagging = False
-        # Each key as a string of JSON. None stands for all keys, since nobody knows what has changed before the start.
-        self._backlog: set[str] | None = None
-        self._backlog_bytes = 0
-        # What overlay_check_triggers has last returned.
-        self._triggers: str | None = None
-        # The payload of the probe that is under way.
-        self._probe: str | None = None
-        self._probed_at = -math.inf
-        self._is_heartbeat_due = False
-        # A relay that hears nothing must not empty the caches each time that it starts again.
-        self._has_heard = False
+        # The topics whose caches get every change, and the versions of their tables.
+        self.versions: dict[str, bytes] = {}
+        self._need_clear: set[str] = set()
 
-    def wakes_at(self) -> float:
-        return self._probed_at + (PROBE_TIMEOUT if self._probe else PROBE_INTERVAL)
+    def handle_check(self, versions: dict[str, bytes]) -> None:
+        self._need_clear = {topic for topic in versions if versions[topic] != self.versions.get(topic)}
+        self.versions = versions
 
-    def needs_probe(self, now: float) -> bool:
-        if self._probe and now >= self.wakes_at():
-            raise RelayError(
-                f"a notification has not returned within {PROBE_TIMEOUT} s. If that lasts, connect the relay to the "
-                "primary itself, and not through a pooler in transaction mode"
-            )
-        return now >= self.wakes_at()
+    def handle_failure(self, topic: str) -> None:
+        """The topic gets nothing until the next check, and then a clear."""
+        del self.versions[topic]
 
-    def handle_probe_sent(self, payload: str, triggers: str, began: float) -> None:
-        # Triggers that were altered since the last probe may have been off meanwhile.
-        if triggers != self._triggers:
-            self._backlog = None
-        self._triggers = triggers
-        self._probe = payload
-        self._probed_at = began
-
-    def handle_notification(self, payload: str) -> None:
-        self._has_heard = True
-        if payload == self._probe:
-            self._probe = None
-            self._is_heartbeat_due = True
-        elif payload.startswith("key:"):
-            self._add(json.dumps(payload.removeprefix("key:")))
-        elif not payload.startswith("probe:"):
-            self._backlog = None
-
-    def next_message(self, now: float) -> Message | None:
-        """The caller must get each message accepted before it asks for the next."""
-        if not self._has_heard:
-            return None
-        backlog = self._backlog
-        self._backlog = set()
-        self._backlog_bytes = 0
-        if backlog is None:
-            return CLEAR
-        if backlog:
-            return Message("application/json", f"[{','.join(backlog)}]")
-        if not self._is_heartbeat_due:
-            return None
-        self._is_heartbeat_due = False
-        self.is_lagging = now - self._probed_at > MAX_PROBE_AGE
-        return None if self.is_lagging else HEARTBEAT
-
-    def _add(self, key: str) -> None:
-        if self._backlog is not None and key not in self._backlog:
-            self._backlog.add(key)
-            self._backlog_bytes += len(key) + 1
-            if self._backlog_bytes > MAX_BACKLOG_BYTES:
-                self._backlog = None
-
-
-def connect_to_database() -> psycopg.Connection[TupleRow]:
-    return psycopg.connect(
-        os.environ.get("DATABASE_URL", ""),
-        autocommit=True,
-        prepare_threshold=None,
-        client_encoding="utf8",
-        connect_timeout=5,
-        target_session_attrs="primary",
-        fallback_application_name="overlay-relay",
-    )
-
-
-def send_probe(relay: Relay, topic: str, tables: list[str]) -> None:
-    """Each probe has a new connection.
-
-    After a failover, an open one could still lead to the old primary, where probes go on returning. And behind a
-    pooler, a listener that sent the probes would hear those and nothing else.
-    """
-    began = time.monotonic()
-    payload = f"probe:{secrets.token_hex()}"
-    query = "SELECT overlay_check_triggers(%s, %s::text[]::regclass[]), pg_notify(%s, %s)"
-    with closing(connect_to_database()) as connection:
-        [(triggers, _)] = connection.execute(query, [topic, tables, channel_of(topic), payload])
-    relay.handle_probe_sent(payload, triggers, began)
+    def invalidations(self, changes: Changes) -> dict[str, Message]:
+        messages = {}
+        for topic in self.versions:
+            keys = changes.get(topic, [])
+            if topic in self._need_clear or None in keys:
+                messages[topic] = CLEAR
+            elif keys:
+                messages[topic] = Message("keys", json.dumps(keys, ensure_ascii=False, separators=(",", ":")))
+        self._need_clear.clear()
+        return messages
 
 
 class Sidecar:
     """Publishes each message once, and all on one connection. So they reach one process, which keeps their order."""
 
-    def __init__(self, topic: str) -> None:
-        self._path = f"/topics/{quote(topic, safe='')}"
-        self._connection = http.client.HTTPConnection(urlsplit(os.environ["OVERLAY_URL"]).netloc)
+    def __init__(self) -> None:
+        self._connection = http.client.HTTPConnection(
+            urlsplit(os.environ["OVERLAY_URL"]).netloc, timeout=SIDECAR_TIMEOUT
+        )
         self._connection.auto_open = False
-        self._connection.connect()
+        self._is_open = False
 
-    def publish(self, message: Message) -> None:
-        token = Path(os.environ["OVERLAY_TOKEN_FILE"]).read_text().strip()
-        headers = {"Authorization": f"Bearer {token}", "Content-Type": message.content_type}
-        self._connection.request("POST", self._path, message.body.encode(), headers)
-        response = self._connection.getresponse()
-        answer = response.read().decode(errors="replace")
+    def publish(self, topic: str, message: Message) -> str | None:
+        """Returns the reason if the sidecar refuses this message. After an error, the next call connects again."""
+        try:
+            if not self._is_open:
+                self._connection.connect()
+                self._is_open = True
+            token = Path(os.environ["OVERLAY_TOKEN_FILE"]).read_text().strip()
+            headers = {"Authorization": f"Bearer {token}", "Content-Type": message.content_type}
+            self._connection.request("POST", f"/topics/{quote(topic, safe='')}", message.body.encode(), headers)
+            response = self._connection.getresponse()
+            answer = f"the sidecar has answered {response.status}: {response.read().decode(errors='replace')}"
+        except (OSError, http.client.HTTPException) as error:
+            self.close()
+            cause = f"{type(error).__name__}: {error}"
+            raise SidecarError(f"cannot publish at {os.environ['OVERLAY_URL']}: {cause}") from error
+        if response.status >= http.HTTPStatus.INTERNAL_SERVER_ERROR:
+            raise SidecarError(answer)
         if response.status != http.HTTPStatus.OK:
-            raise RelayError(f"the sidecar has answered {response.status}: {answer}")
+            return answer
+        published.labels(message.kind).inc()
+        return None
 
     def close(self) -> None:
         self._connection.close()
+        self._is_open = False
 
 
-def channel_of(topic: str) -> str:
-    return f"overlay.{topic}"
+class Relay:
+    """Runs for as long as one session with the database."""
 
+    def __init__(self, database: Database, sidecar: Sidecar, health: Health) -> None:
+        self._database = database
+        self._sidecar = sidecar
+        self._health = health
+        self._topics = Topics()
 
-@functools.lru_cache(maxsize=1)
-def log_state(level: int, text: str) -> None:
-    """The decorator skips a call that repeats the previous one."""
-    log.log(level, "%s", text)
-
-
-def run(topic: str, tables: list[str]) -> NoReturn:
-    """Relays until anything fails."""
-    signal.alarm(WATCHDOG)
-    with closing(Sidecar(topic)) as sidecar, closing(connect_to_database()) as listener:
-        listener.execute(SQL("LISTEN {}").format(Identifier(channel_of(topic))))
-        relay = Relay()
-        has_published = False
+    def run(self, only: str | None, tables: list[str]) -> NoReturn:
+        next_check = -math.inf
         while True:
-            signal.alarm(WATCHDOG)
-            if relay.needs_probe(time.monotonic()):
-                send_probe(relay, topic, tables)
-            if has_published:
-                notifications = listener.notifies(timeout=COLLECT_TIME)
-            else:
-                notifications = listener.notifies(timeout=max(relay.wakes_at() - time.monotonic(), 0), stop_after=1)
-            for notification in notifications:
-                relay.handle_notification(notification.payload)
+            checked_at = None
+            if time.monotonic() >= next_check:
+                next_check = time.monotonic() + CHECK_INTERVAL
+                checked_at = self._check(only, tables)
+            elif self._database.has_more_to_prune:
+                self._database.renew()
+            changes = self._database.read(list(self._topics.versions))
+            try:
+                for topic, message in self._topics.invalidations(changes).items():
+                    self._publish(topic, message)
+                if checked_at is not None:
+                    self._vouch(checked_at)
+            except SidecarError as error:
+                self._topics = Topics()
+                self._health.handle_fault(None, str(error))
+            self._database.wait(READ_INTERVAL)
 
-            has_published = False
-            while message := relay.next_message(time.monotonic()):
-                sidecar.publish(message)
-                has_published = True
-                if message == HEARTBEAT:
-                    log_state(logging.INFO, f"vouching for {', '.join(tables)} on the topic {topic}")
-            if relay.is_lagging:
-                log_state(logging.WARNING, f"not vouching: the relay is over {MAX_PROBE_AGE} s behind the database")
+    def _check(self, only: str | None, tables: list[str]) -> float | None:
+        """Returns the time of the check, unless it allows no heartbeat."""
+        checked_at = self._database.check_address()
+        self._database.renew()
+        versions, faults = self._database.check_topics(only, tables)
+        self._topics.handle_check(versions)
+        self._health.handle_topics([*versions, *faults])
+        for topic, fault in faults.items():
+            self._health.handle_fault(topic, fault)
+        if not versions and not faults:
+            self._health.handle_fault(None, "no table of this database has triggers: call overlay_add_triggers")
+        elif checked_at is None:
+            self._health.handle_fault(None, "no new connection reaches the database, so there may have been a failover")
+        return checked_at
 
+    def _vouch(self, checked_at: float) -> None:
+        for topic in list(self._topics.versions):
+            if time.monotonic() - checked_at > MAX_CHECK_AGE:
+                self._health.handle_fault(topic, f"the relay is over {MAX_CHECK_AGE} s behind the database")
+            elif self._publish(topic, HEARTBEAT):
+                self._health.handle_heartbeat(topic)
 
-def handle_watchdog(*_: object) -> NoReturn:
-    raise RelayError(f"the database or the sidecar has not answered for {WATCHDOG} s")
-
-
-def is_valid(url: str) -> bool:
-    """libpq's own errors for such a URL would show a part of its password."""
-    try:
-        return "@" not in str(conninfo_to_dict(url).get("host"))
-    except psycopg.ProgrammingError:
-        return False
+    def _publish(self, topic: str, message: Message) -> bool:
+        refusal = self._sidecar.publish(topic, message)
+        if refusal:
+            self._topics.handle_failure(topic)
+            self._health.handle_fault(topic, refusal)
+        return not refusal
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("topic", help="the topic of the caches")
-    parser.add_argument("tables", nargs="+", metavar="table", help="each table that their loaders read")
+    parser.add_argument("topic", nargs="?", help="serve only this topic (default: all that have triggers)")
+    parser.add_argument("tables", nargs="*", metavar="table", help="vouch only while the topic includes these tables")
+    parser.add_argument("--listen", metavar="HOST:PORT", help="serve /readyz and /metrics there (default: nowhere)")
     arguments = parser.parse_args()
     for name in ["OVERLAY_URL", "OVERLAY_TOKEN_FILE"]:
         if not os.environ.get(name):
             parser.error(f"set {name}: give the pod a sidecar, or paste the export line of 'overlay-operator local'")
     if not os.environ["OVERLAY_URL"].startswith("http://"):
         parser.error("OVERLAY_URL must begin with http://, as the address of the pod's own sidecar does")
-    if not is_valid(os.environ.get("DATABASE_URL", "")):
-        parser.error("DATABASE_URL must be postgresql://USER:PASSWORD@HOST/DATABASE, with %40 for @ and %25 for %")
+    if fault := fault_of(os.environ.get("DATABASE_URL", "")):
+        parser.error(fault)
+    health = Health()
+    if arguments.listen:
+        host, _, port = arguments.listen.rpartition(":")
+        try:
+            health.serve(host.strip("[]") or "0.0.0.0", int(port))
+        except (OSError, OverflowError, ValueError) as error:
+            parser.error(f"--listen needs a free address, such as 127.0.0.1:9582: {error}")
+
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    signal.signal(signal.SIGALRM, handle_watchdog)
     # The first process of a container has no default action for these.
     for number in [signal.SIGTERM, signal.SIGINT]:
         signal.signal(number, lambda *_: sys.exit())
     while True:
         try:
-            run(arguments.topic, arguments.tables)
-        except (RelayError, psycopg.Error) as error:
-            reason = str(error).partition("\n")[0]
-        except (OSError, http.client.HTTPException) as error:
-            reason = f"cannot publish at {os.environ['OVERLAY_URL']}: {type(error).__name__}: {error}"
-        signal.alarm(0)
-        log_state(logging.WARNING, f"not vouching: {reason}")
-        time.sleep(PROBE_INTERVAL)
+            with closing(connect()) as connection, closing(Sidecar()) as sidecar:
+                Relay(Database(connection), sidecar, health).run(arguments.topic, arguments.tables)
+        except psycopg.errors.InvalidSchemaName:
+            health.handle_fault(None, "the database lacks the schema overlay_relay: load trigger.sql")
+        except psycopg.errors.InsufficientPrivilege as error:
+            grant = "GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA overlay_relay, and USAGE of its tables' schemas"
+            health.handle_fault(None, f"{one_line(error)}: the relay's role needs {grant}")
+        except (SessionError, psycopg.Error) as error:
+            health.handle_fault(None, one_line(error))
+        time.sleep(CHECK_INTERVAL)
 
 
 if __name__ == "__main__":

@@ -1,81 +1,401 @@
--- Lets tables tell relay.py of their changes. It needs PostgreSQL 14 or newer. Load it once into a database, and then:
+-- Lets tables tell relay.py of their changes. It needs PostgreSQL 14 or newer, and no superuser. Load it into a database,
+-- again if you like, and then:
 --
+--   GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA overlay_relay TO the_role_of_the_relay;
 --   CALL overlay_add_triggers(topic => 'prices', target => 'products', key_column => 'name');
 --
--- The channel of a topic is "overlay.TOPIC". A payload is "key:KEY", "clear", or a relay's own "probe:RANDOM".
+-- A trigger writes each changed row's keys to an outbox, with the id of its transaction. A relay reads the transactions
+-- that its new snapshot sees and its previous one did not. Reading deletes nothing, so several relays can run.
+--
+-- Before each heartbeat, a relay has invalidated every earlier commit, because one of these holds for the commit:
+--
+-- 1. Its keys are in the outbox. They became visible with the commit, so exactly one read returns them.
+-- 2. It found no lease and wrote no keys, or a crash has emptied the outbox. Then it either ended before the relay's first
+--    clear, or the relay's first snapshot lists it as running. The relay clears again when such a transaction ends.
+-- 3. Its keys were pruned, which happens at least 15 s after the commit. A relay that has paused for 10 s begins anew.
+-- 4. It fired no trigger, like TRUNCATE and other DDL. That changes the topic's version, for which the relay clears.
 
--- The trigger. Its arguments are the channel and the key's column.
-CREATE OR REPLACE FUNCTION overlay_notify() RETURNS trigger LANGUAGE plpgsql AS $$
-DECLARE
-    keys text[];
-    key text;
-BEGIN
-    IF TG_OP = 'TRUNCATE' THEN
-        PERFORM pg_notify(TG_ARGV[0], 'clear');
-        RETURN NULL;
+---- Tables
+
+-- Even with IF NOT EXISTS, CREATE SCHEMA would need a permission, and CREATE INDEX would block all writers.
+DO $$ BEGIN
+    IF to_regnamespace('overlay_relay') IS NULL THEN
+        CREATE SCHEMA overlay_relay;
     END IF;
-    -- An update may change the key. If it doesn't, PostgreSQL folds the two notifications into one.
-    EXECUTE format('SELECT ARRAY[($1).%1$I::text, ($2).%1$I::text]', TG_ARGV[1]) INTO keys USING OLD, NEW;
-    FOREACH key IN ARRAY array_remove(keys, NULL) LOOP
-        -- A payload must have under 8,000 bytes.
-        PERFORM pg_notify(TG_ARGV[0], CASE WHEN octet_length(key) < 7990 THEN 'key:' || key ELSE 'clear' END);
-    END LOOP;
-    RETURN NULL;
+    IF to_regclass('overlay_relay.outbox') IS NULL THEN
+        -- A NULL among the keys stands for all keys. Truncation by VACUUM would block the writers.
+        CREATE UNLOGGED TABLE overlay_relay.outbox (
+            xid xid8 NOT NULL DEFAULT pg_current_xact_id(),
+            topic text NOT NULL,
+            keys text[] NOT NULL
+        ) WITH (vacuum_truncate = off);
+        CREATE INDEX ON overlay_relay.outbox (xid);
+    END IF;
 END $$;
 
--- The tables that store the rows of a table: itself, or its partitions and children.
-CREATE OR REPLACE FUNCTION overlay_tables(target regclass) RETURNS SETOF regclass LANGUAGE sql STABLE AS $$
-    WITH RECURSIVE tree(id) AS (
-        SELECT target::oid UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = id
+-- The Unix time until which triggers write to the outbox. Unlike a row, a sequence shows its last value to old snapshots.
+CREATE SEQUENCE IF NOT EXISTS overlay_relay.lease;
+
+-- One row. Each id is an upper bound for transactions.
+CREATE UNLOGGED TABLE IF NOT EXISTS overlay_relay.pruning (
+    is_single boolean PRIMARY KEY DEFAULT true,
+    pruned xid8 NOT NULL DEFAULT '0',   -- These have no rows in the outbox any more.
+    prunable xid8 NOT NULL DEFAULT '0', -- These had ended 15 s before noted_at.
+    ended xid8 NOT NULL DEFAULT '0',    -- These had ended at noted_at.
+    noted_at timestamptz NOT NULL DEFAULT '-infinity'
+);
+
+-- The tables of each topic. A trigger follows a renamed table, so only the name shows that another has taken its place.
+CREATE TABLE IF NOT EXISTS overlay_relay.sources (
+    topic text,
+    schema_name name,
+    table_name name,
+    owner_name name NOT NULL,
+    keys jsonb NOT NULL, -- Each key's expression, and the columns that it reads.
+    clears boolean NOT NULL,
+    function_name name NOT NULL,
+    PRIMARY KEY (topic, schema_name, table_name)
+);
+
+---- Adding and removing triggers
+
+-- A table with its partitions and children. `link` changes when one is attached, or begins to be detached.
+CREATE OR REPLACE FUNCTION overlay_relay.tree(root oid) RETURNS TABLE (id oid, link text) LANGUAGE sql STABLE AS $$
+    WITH RECURSIVE tree (id, link) AS (
+        SELECT root, ''
+        UNION
+        SELECT inhrelid, concat(i.xmin, inhdetachpending) FROM pg_catalog.pg_inherits AS i JOIN tree ON inhparent = id
     )
-    SELECT id::regclass FROM tree JOIN pg_class ON pg_class.oid = id WHERE relkind <> 'p'
+    SELECT id, link FROM tree
 $$;
 
--- Adds the triggers for a topic to a table. Call it again after you add a partition, or rename the key's column.
-CREATE OR REPLACE PROCEDURE overlay_add_triggers(topic text, target regclass, key_column name) LANGUAGE plpgsql AS $$
+-- The triggers of version 0.12, which only a relay of that version hears. Each partition has two.
+CREATE OR REPLACE VIEW overlay_relay.notifying_triggers AS
+    SELECT tgrelid, tgname, substring(tgname FROM '^overlay\.(.*)\.[a-z]+$') COLLATE "default" AS topic,
+           convert_from(decode(split_part(encode(tgargs, 'escape'), '\000', 2), 'escape'), getdatabaseencoding()) AS key_column
+    FROM pg_proc
+    JOIN pg_depend ON refclassid = 'pg_proc'::regclass AND refobjid = pg_proc.oid AND classid = 'pg_trigger'::regclass
+    JOIN pg_trigger ON pg_trigger.oid = objid
+    WHERE proname = 'overlay_notify' AND tgname LIKE 'overlay.%';
+
+-- Checks a key's expression, and returns the columns that it reads.
+CREATE OR REPLACE FUNCTION overlay_relay.columns_of(target regclass, key text) RETURNS name[]
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    channel text := 'overlay.' || topic;
-    part regclass;
+    columns name[];
 BEGIN
-    -- The triggers are named after the channel, and a name has at most 63 bytes.
-    IF octet_length(topic) > 46 THEN
-        RAISE 'the topic has more than 46 bytes: choose a shorter one';
+    columns := ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = target AND attnum > 0 AND quote_ident(attname) = key);
+    IF cardinality(columns) > 0 THEN
+        RETURN columns;
     END IF;
-    -- With a wrong column, this fails now. Otherwise every write would.
-    EXECUTE format('SELECT (NULL::%s).%I', target, key_column);
-    -- Since PostgreSQL 18, a generated column is virtual by default, and a trigger sees NULL in its place.
-    IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = target AND attname = key_column AND attgenerated = 'v') THEN
-        RAISE 'triggers cannot read the virtual column %: define it as GENERATED ALWAYS AS (...) STORED', key_column;
+    -- A constraint has the rules that a key needs: it sees one row, and can't have a subquery.
+    EXECUTE format('CREATE TEMPORARY TABLE overlay_key (LIKE %s, CHECK ((%s)::text IS NULL))', target, key);
+    columns := ARRAY(
+        SELECT attname
+        FROM pg_constraint CROSS JOIN unnest(conkey) AS number
+        LEFT JOIN pg_attribute ON attrelid = conrelid AND attnum = number AND attnum > 0
+        WHERE conrelid = 'pg_temp.overlay_key'::regclass AND contype = 'c');
+    DROP TABLE pg_temp.overlay_key;
+    IF cardinality(columns) = 0 OR array_position(columns, NULL) IS NOT NULL THEN
+        RAISE 'it must read ordinary columns';
     END IF;
-    FOR part IN SELECT overlay_tables(target) LOOP
+    RETURN columns;
+EXCEPTION WHEN OTHERS THEN
+    RAISE '% is no key for %: %', key, target, SQLERRM USING HINT =
+        'A key is an expression over one row, whose own functions are named with their schema. '
+        'For a table that lacks the key, pass clear => true.';
+END $$;
+
+-- The code of a table's trigger. Since it names single columns, it needs no planning, and unpacks no large value.
+CREATE OR REPLACE FUNCTION overlay_relay.trigger_body(source overlay_relay.sources) RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $function$
+DECLARE
+    max_rows int := CASE WHEN source.clears THEN 0 ELSE 5000 END;
+    -- This setting counts a transaction's rows. A rollback to a savepoint takes it back together with them.
+    counter text := 'overlay.rows_' || left(encode(sha256(convert_to(source.topic, 'UTF8')), 'hex'), 16);
+    keys text;
+BEGIN
+    SELECT string_agg(
+        CASE WHEN key = quote_ident(columns ->> 0) THEN format('%s.%s::text', side, key)
+        ELSE format('CASE WHEN TG_OP <> %L THEN (SELECT (%s)::text FROM (SELECT %s) AS overlay_key) END', absent_in, key, fields)
+        END, ', ' ORDER BY key, side)
+    INTO keys
+    FROM jsonb_each(source.keys) AS entry (key, columns)
+    CROSS JOIN (VALUES ('OLD', 'INSERT'), ('NEW', 'DELETE')) AS sides (side, absent_in)
+    CROSS JOIN LATERAL (SELECT string_agg(format('%s.%I', side, c), ', ') AS fields FROM jsonb_array_elements_text(columns) AS c) AS f;
+
+    RETURN format($body$
+#variable_conflict use_column
+BEGIN
+    IF current_setting(%1$L, true) = 'done' THEN
+        RETURN NULL;
+    END IF;
+    DECLARE
+        row_keys text[];
+    BEGIN
+        IF set_config(%1$L, (concat('0', current_setting(%1$L, true))::int + 1)::text, true)::int <= %2$s THEN
+            BEGIN
+                -- The regclass makes open sessions plan this again when a column's type changes.
+                row_keys := CASE WHEN %3$L::regclass IS NOT NULL THEN array_remove(ARRAY[%4$s]::text[], NULL) END;
+            EXCEPTION WHEN OTHERS THEN
+                RAISE WARNING 'emptying the caches of the topic %%, because a key of %% has failed: %%', %5$L, %3$L, SQLERRM
+                    USING HINT = 'If its column was renamed, call overlay_add_triggers with the new name.';
+            END;
+        END IF;
+        INSERT INTO overlay_relay.outbox (topic, keys) SELECT %5$L, coalesce(row_keys, '{NULL}')
+        FROM overlay_relay.lease WHERE last_value > date_part('epoch', clock_timestamp());
+        IF row_keys IS NULL OR NOT FOUND THEN
+            PERFORM set_config(%1$L, 'done', true);
+        END IF;
+        RETURN NULL;
+    END;
+END $body$, counter, max_rows, format('%I.%I', source.schema_name, source.table_name), keys, source.topic);
+END $function$;
+
+-- Stores a source and creates its trigger's function, or with `is_removed` drops both. It acts for the table's owner, who
+-- needs no rights in this schema. That is safe, because the function runs with the rights of whoever writes to the table.
+CREATE OR REPLACE FUNCTION overlay_relay.store(source overlay_relay.sources, is_removed boolean) RETURNS name
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
+DECLARE
+    previous overlay_relay.sources;
+    body text := overlay_relay.trigger_body(source);
+BEGIN
+    DELETE FROM overlay_relay.sources
+    WHERE (topic, schema_name, table_name) = (source.topic, source.schema_name, source.table_name)
+    RETURNING * INTO previous;
+    source.owner_name := coalesce(
+        (SELECT tableowner FROM pg_tables WHERE (schemaname, tablename) = (source.schema_name, source.table_name)),
+        CASE WHEN is_removed THEN previous.owner_name END);
+    IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname IN (source.owner_name, current_user) AND pg_has_role(session_user, oid, 'MEMBER')) THEN
+        RAISE insufficient_privilege USING MESSAGE = format('must be owner of table %I', source.table_name);
+    END IF;
+
+    -- Other code gets another name. So nobody can change what the trigger of somebody else's table runs.
+    source.function_name := 'record_' || left(encode(sha256(convert_to(body, 'UTF8')), 'hex'), 32);
+    IF previous.function_name <> source.function_name OR is_removed THEN
+        EXECUTE format('DROP FUNCTION IF EXISTS overlay_relay.%I CASCADE', previous.function_name);
+    END IF;
+    IF NOT is_removed THEN
         EXECUTE format(
-            'CREATE OR REPLACE TRIGGER %I AFTER INSERT OR UPDATE OR DELETE ON %s FOR EACH ROW EXECUTE FUNCTION overlay_notify(%L, %L)',
-            channel || '.rows', part, channel, key_column);
+            'CREATE OR REPLACE FUNCTION overlay_relay.%I() RETURNS trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS %L',
+            source.function_name, body);
+        EXECUTE format('GRANT EXECUTE ON FUNCTION overlay_relay.%I TO PUBLIC', source.function_name);
+        INSERT INTO overlay_relay.sources VALUES (source.*);
+    END IF;
+    RETURN source.function_name;
+END $$;
+
+-- Beside the procedure of version 0.12, each call would be ambiguous.
+DO $$ BEGIN
+    IF to_regprocedure('overlay_add_triggers(text, regclass, name)') IS NOT NULL THEN
+        DROP PROCEDURE overlay_add_triggers(text, regclass, name);
+    END IF;
+END $$;
+
+-- Makes changes of a table invalidate keys of a topic: a column, expressions over the row, or with `clear` all keys.
+-- Calls for the same topic and table add up.
+CREATE OR REPLACE PROCEDURE overlay_add_triggers(
+    topic text, target regclass, key_column name DEFAULT NULL, keys text[] DEFAULT '{}', clear boolean DEFAULT false)
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    trigger_name text := 'overlay.' || topic || '.rows';
+    parts oid[] := ARRAY(SELECT id FROM overlay_relay.tree(target));
+    source overlay_relay.sources;
+    added jsonb;
+    found_row record;
+BEGIN
+    -- The trigger is named after the topic, and a name has at most 63 bytes.
+    IF topic IS NULL OR octet_length(topic) NOT BETWEEN 1 AND 46 OR topic ~ '[*[:cntrl:]]' THEN
+        RAISE 'the topic must have 1 to 46 bytes, and no * or control character';
+    END IF;
+    IF key_column IS NULL AND coalesce(cardinality(keys), 0) = 0 AND clear IS NOT TRUE THEN
+        RAISE 'pass key_column, keys, or clear => true';
+    END IF;
+    FOR found_row IN SELECT oid::regclass FROM pg_class WHERE oid = ANY (parts) AND (relkind NOT IN ('r', 'p') OR relpersistence = 't') LOOP
+        RAISE 'triggers cannot see all changes of %, which is no ordinary table', found_row.oid
+            USING HINT = 'Foreign and temporary tables cannot be covered. For a view, add triggers to the tables that it reads.';
+    END LOOP;
+    EXECUTE format('LOCK %s IN SHARE ROW EXCLUSIVE MODE', target);
+    FOR found_row IN
+        SELECT c.oid::regclass FROM overlay_relay.sources AS s
+        JOIN pg_namespace AS n ON nspname = s.schema_name JOIN pg_class AS c ON (relnamespace, relname) = (n.oid, s.table_name)
+        WHERE s.topic = topic AND c.oid <> target AND parts && ARRAY(SELECT id FROM overlay_relay.tree(c.oid))
+    LOOP
+        RAISE '% shares rows with %, which has triggers for this topic: use only the parent', target, found_row.oid;
+    END LOOP;
+
+    -- Add the keys to those of earlier calls.
+    SELECT topic, nspname, relname, NULL, coalesce(s.keys, '{}'), clear IS TRUE OR s.clears IS TRUE INTO source
+    FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
+    LEFT JOIN overlay_relay.sources AS s ON (s.topic, s.schema_name, s.table_name) = (topic, nspname, relname)
+    WHERE c.oid = target;
+    FOR found_row IN SELECT * FROM overlay_relay.notifying_triggers AS t WHERE t.topic = topic AND tgrelid = ANY (parts) LOOP
+        IF found_row.key_column <> '' THEN
+            source.keys := source.keys || jsonb_build_object(quote_ident(found_row.key_column), ARRAY[found_row.key_column]);
+        END IF;
+        EXECUTE format('DROP TRIGGER %I ON %s', found_row.tgname, found_row.tgrelid::regclass);
+    END LOOP;
+    SELECT coalesce(jsonb_object_agg(key, overlay_relay.columns_of(target, key)), '{}') INTO added
+    FROM unnest(keys || quote_ident(key_column)) AS key WHERE NOT source.keys ? key;
+    -- Each new key replaces one whose column was renamed or dropped. While such a key is left, each change clears.
+    source.keys := source.keys - ARRAY(
+        SELECT key FROM jsonb_each(source.keys)
+        WHERE NOT value <@ (SELECT jsonb_agg(attname) FROM pg_attribute WHERE attrelid = target)
+        LIMIT (SELECT count(*) FROM jsonb_object_keys(added)));
+    source.keys := source.keys || added;
+    FOR found_row IN SELECT overlay_relay.virtual_columns(target, source.keys) AS name LOOP
+        RAISE 'triggers cannot read the virtual column %: pass its expression in keys, or make it STORED', found_row.name;
+    END LOOP;
+    source.function_name := overlay_relay.store(source, is_removed => false);
+
+    -- Partitions inherit the trigger, future ones too. Other children don't.
+    FOR found_row IN SELECT oid::regclass FROM pg_class WHERE oid = ANY (parts) AND (oid = target OR NOT relispartition) LOOP
         EXECUTE format(
-            'CREATE OR REPLACE TRIGGER %I AFTER TRUNCATE ON %s EXECUTE FUNCTION overlay_notify(%L)',
-            channel || '.truncate', part, channel);
-        -- Other triggers don't fire for logical replication, or with session_replication_role = replica.
-        EXECUTE format(
-            'ALTER TABLE %s ENABLE ALWAYS TRIGGER %I, ENABLE ALWAYS TRIGGER %I',
-            part, channel || '.rows', channel || '.truncate');
+            'CREATE OR REPLACE TRIGGER %I AFTER INSERT OR UPDATE OR DELETE ON %s FOR EACH ROW EXECUTE FUNCTION overlay_relay.%I()',
+            trigger_name, found_row.oid, source.function_name);
+    END LOOP;
+    -- Other triggers don't fire for logical replication, or with session_replication_role = replica.
+    FOR found_row IN SELECT unnest(parts)::regclass AS part LOOP
+        EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', found_row.part, trigger_name);
     END LOOP;
 END $$;
 
--- Fails unless all triggers are enabled. The result changes whenever one of them was altered, even if only for a moment.
-CREATE OR REPLACE FUNCTION overlay_check_triggers(topic text, targets regclass[]) RETURNS text LANGUAGE plpgsql STABLE AS $$
+-- Removes a table from a topic, with its triggers and all its keys. The table may have been renamed or dropped.
+CREATE OR REPLACE PROCEDURE overlay_remove_triggers(topic text, target text) LANGUAGE plpgsql AS $$
+#variable_conflict use_variable
 DECLARE
-    lacking regclass;
-    version text;
+    source overlay_relay.sources;
 BEGIN
-    SELECT (array_agg(part) FILTER (WHERE tgenabled IS DISTINCT FROM 'A'))[1],
-           string_agg(pg_trigger.oid || ':' || pg_trigger.xmin, ',' ORDER BY pg_trigger.oid)
-    INTO lacking, version
-    FROM unnest(targets) AS target
-    CROSS JOIN overlay_tables(target) AS part
-    CROSS JOIN unnest(ARRAY['.rows', '.truncate']) AS suffix
-    LEFT JOIN pg_trigger ON tgrelid = part AND tgname = 'overlay.' || topic || suffix;
-    IF lacking IS NOT NULL THEN
-        RAISE 'the table % lacks an enabled trigger for the topic %: call overlay_add_triggers', lacking, topic;
+    SELECT * INTO source FROM overlay_relay.sources AS s
+    WHERE s.topic = topic AND (
+        parse_ident(target)::name[] = ARRAY[schema_name, table_name]
+        OR parse_ident(target)::name[] = ARRAY[table_name] AND schema_name = ANY (current_schemas(false)))
+    ORDER BY array_position(current_schemas(false), schema_name);
+    IF NOT FOUND THEN
+        RAISE 'the topic % has no table %: see overlay_relay.sources', topic, target;
     END IF;
-    RETURN coalesce(version, '');
+    PERFORM overlay_relay.store(source, is_removed => true);
 END $$;
+
+-- Since PostgreSQL 18, a generated column is virtual by default, and a trigger sees NULL in its place.
+CREATE OR REPLACE FUNCTION overlay_relay.virtual_columns(target oid, keys jsonb) RETURNS SETOF name LANGUAGE sql STABLE AS $$
+    SELECT attname FROM pg_catalog.pg_attribute, jsonb_each(keys) WHERE attrelid = target AND attgenerated = 'v' AND value ? attname
+$$;
+
+---- What a relay calls
+
+-- Each topic with its tables, the reason why no relay may vouch for it, and a version that changes with the tables' DDL.
+CREATE OR REPLACE FUNCTION overlay_relay.topics() RETURNS TABLE (topic text, tables oid[], fault text, version bytea)
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+    WITH parts (topic, root, fault, version) AS (
+        SELECT topic, root.oid,
+            CASE WHEN root.oid IS NULL THEN
+                format('the table %I.%I is gone: call overlay_remove_triggers', schema_name, table_name)
+            WHEN part.relkind NOT IN ('r', 'p') THEN
+                format('triggers cannot see all changes of %s, which is no ordinary table', id::regclass)
+            WHEN (tgenabled, proname) IS DISTINCT FROM ('A', function_name) THEN
+                format('the table %s lacks an enabled trigger: call overlay_add_triggers', id::regclass)
+            WHEN id = root.oid AND EXISTS (SELECT FROM overlay_relay.virtual_columns(id, keys)) THEN
+                format('a key of the table %s reads a virtual column: make it STORED', id::regclass)
+            END,
+            -- TRUNCATE and rewrites change the file node. A row's xmin changes even if its old values are restored.
+            concat_ws(':', id, link, part.relfilenode, t.xmin, CASE WHEN id = root.oid THEN
+                ARRAY(SELECT xmin FROM pg_attribute WHERE attrelid = id AND attnum > 0 ORDER BY attnum) END)
+        FROM overlay_relay.sources
+        LEFT JOIN pg_namespace AS n ON nspname = schema_name
+        LEFT JOIN pg_class AS root ON (root.relnamespace, root.relname) = (n.oid, table_name)
+        CROSS JOIN overlay_relay.tree(root.oid)
+        -- OFFSET makes these look-ups in an index, however large the catalogue is.
+        LEFT JOIN LATERAL (SELECT relkind, relfilenode FROM pg_class WHERE oid = id OFFSET 0) AS part ON true
+        LEFT JOIN LATERAL (
+            SELECT pg_trigger.xmin, tgenabled, proname FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid
+            WHERE tgrelid = id AND tgname = ('overlay.' || topic || '.rows')::name OFFSET 0) AS t ON true
+        UNION ALL
+        SELECT topic, tgrelid, format('the table %s has triggers of version 0.12: call overlay_add_triggers', tgrelid::regclass), ''
+        FROM overlay_relay.notifying_triggers
+        WHERE topic IS NOT NULL
+    )
+    SELECT topic, array_agg(DISTINCT root), min(fault),
+        -- Somebody may have truncated the outbox, too.
+        sha256(convert_to(concat(pg_relation_filenode('overlay_relay.outbox'), string_agg(version, ',' ORDER BY version)), 'UTF8'))
+    FROM parts GROUP BY topic;
+END $$;
+
+-- The keys that were committed after the snapshot `since`. NULL replaces those of a topic that would exceed 256 KiB.
+--
+-- The statistics may call the outbox empty while an old snapshot keeps millions of dead rows in it. So this function and
+-- the next use only the index, and always with a lower bound.
+CREATE OR REPLACE FUNCTION overlay_relay.read(since pg_snapshot, topics text[]) RETURNS TABLE (topic text, key text)
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+#variable_conflict use_column
+DECLARE
+    present pg_snapshot := pg_current_snapshot();
+    have_ended xid8[] := ARRAY(SELECT id FROM pg_snapshot_xip(since) AS id WHERE pg_visible_in_snapshot(id, present));
+BEGIN
+    RETURN QUERY
+    WITH changes AS (
+        SELECT topic, keys FROM overlay_relay.outbox WHERE xid >= pg_snapshot_xmax(since) AND xid < pg_snapshot_xmax(present)
+        UNION ALL
+        SELECT topic, keys FROM overlay_relay.outbox WHERE xid = ANY (have_ended)
+    ), distinct_keys AS (
+        SELECT DISTINCT topic, unnest(keys) AS key FROM changes WHERE topic = ANY (topics)
+    )
+    SELECT DISTINCT topic, CASE WHEN sum(octet_length(to_json(key)::text) + 1) OVER (PARTITION BY topic) < 256 << 10 THEN key END
+    FROM distinct_keys;
+END $$;
+
+-- Renews the lease for a minute, and prunes the outbox. Since one call does both, not even a relay that keeps failing
+-- fills the outbox. Returns whether more is left to prune.
+CREATE OR REPLACE FUNCTION overlay_relay.renew() RETURNS boolean
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+    batch constant int := 50000;
+    oldest_running xid8;
+    state overlay_relay.pruning;
+    deleted bigint;
+    last_deleted xid8;
+BEGIN
+    PERFORM setval('overlay_relay.lease', date_part('epoch', clock_timestamp())::bigint + 60);
+    INSERT INTO overlay_relay.pruning SELECT WHERE NOT EXISTS (SELECT FROM overlay_relay.pruning WHERE is_single) ON CONFLICT DO NOTHING;
+    SELECT * INTO state FROM overlay_relay.pruning WHERE is_single FOR UPDATE SKIP LOCKED;
+    IF NOT FOUND THEN
+        RETURN false; -- Another relay is pruning.
+    END IF;
+
+    oldest_running := pg_snapshot_xmin(pg_current_snapshot());
+    IF state.ended > oldest_running OR state.noted_at > clock_timestamp() THEN
+        -- The row was restored from another server, or the clock was set back.
+        DELETE FROM overlay_relay.pruning WHERE is_single;
+        RETURN false;
+    ELSIF state.noted_at < clock_timestamp() - interval '15 s' THEN
+        UPDATE overlay_relay.pruning SET prunable = ended, ended = oldest_running, noted_at = clock_timestamp()
+        WHERE is_single RETURNING * INTO state;
+    END IF;
+    IF state.pruned = state.prunable THEN
+        RETURN false;
+    END IF;
+
+    WITH rows AS (
+        DELETE FROM overlay_relay.outbox WHERE ctid = ANY (ARRAY(
+            SELECT ctid FROM overlay_relay.outbox WHERE xid >= state.pruned AND xid < state.prunable ORDER BY xid LIMIT batch))
+        RETURNING xid
+    )
+    SELECT count(*), (array_agg(xid ORDER BY xid DESC))[1] INTO deleted, last_deleted FROM rows;
+    UPDATE overlay_relay.pruning SET pruned = CASE WHEN deleted = batch THEN last_deleted ELSE prunable END WHERE is_single;
+    RETURN deleted = batch;
+END $$;
+
+---- Permissions: every role may add to the outbox, but only relays may read it.
+
+GRANT USAGE ON SCHEMA overlay_relay TO PUBLIC;
+GRANT INSERT (topic, keys) ON overlay_relay.outbox TO PUBLIC;
+GRANT SELECT ON overlay_relay.lease, overlay_relay.sources, overlay_relay.notifying_triggers TO PUBLIC;
+GRANT EXECUTE ON ROUTINE overlay_add_triggers, overlay_remove_triggers, overlay_relay.tree, overlay_relay.columns_of,
+    overlay_relay.virtual_columns, overlay_relay.store TO PUBLIC;
+REVOKE EXECUTE ON FUNCTION overlay_relay.topics, overlay_relay.read, overlay_relay.renew FROM PUBLIC;

@@ -17,14 +17,16 @@ import psycopg
 from mesh import DEADLINE, Process, free_port, until
 
 EXAMPLE = Path(__file__).parents[3] / "deploy/examples/postgresql"
-BIN = Path(subprocess.check_output(["pg_config", "--bindir"], text=True).strip())
+BIN = Path(
+    os.environ.get("OVERLAY_POSTGRESQL") or subprocess.check_output(["pg_config", "--bindir"], text=True).strip()
+)
 # Neither server runs as root.
 IS_ROOT = os.geteuid() == 0
 AS_USER = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups", "--pdeathsig=KILL"] if IS_ROOT else []
 
 
-def url_of(port):
-    return f"postgresql://postgres@127.0.0.1:{port}/postgres?sslmode=disable"
+def url_of(port, role="postgres"):
+    return f"postgresql://{role}@127.0.0.1:{port}/postgres?sslmode=disable"
 
 
 def answers(url):
@@ -43,7 +45,8 @@ def folder_of_user(world):
 class Postgres:
     """A server with an empty database, or a standby of `primary`. It keeps its address when it starts again."""
 
-    def __init__(self, world, primary=None):
+    def __init__(self, world, *settings, primary=None):
+        self._settings = [f"--{setting}" for setting in ["fsync=off", "max_prepared_transactions=10", *settings]]
         self.port = free_port()
         self.url = url_of(self.port)
         self._folder = folder_of_user(world)
@@ -58,7 +61,7 @@ class Postgres:
         world.stack.callback(self.stop)
 
     def start(self):
-        options = ["-D", self._folder, "-p", str(self.port), "-h", "127.0.0.1", "-k", "", "-F"]
+        options = ["-D", self._folder, "-p", str(self.port), "-h", "127.0.0.1", "-k", "", *self._settings]
         self._process = Process([*AS_USER, BIN / "postgres", *options], self._log, cwd="/")
         until(lambda: answers(self.url))
 
@@ -67,6 +70,12 @@ class Postgres:
         self._process.send_signal(signal.SIGQUIT)
         self._process.wait(DEADLINE)
 
+    def require_password(self, role):
+        rules = self._folder / "pg_hba.conf"
+        rules.write_text(f"host all {role} 127.0.0.1/32 scram-sha-256\n{rules.read_text()}")
+        self.stop()
+        self.start()
+
     def psql(self, script):
         command = [BIN / "psql", "--no-psqlrc", "--quiet", "--tuples-only", "--no-align", "-v", "ON_ERROR_STOP=1"]
         done = subprocess.run([*command, self.url], input=script, capture_output=True, text=True, check=False)
@@ -74,14 +83,14 @@ class Postgres:
         return done.stdout.strip()
 
 
-def start_pgbouncer(world, postgres):
-    """Returns the port of a pooler in transaction mode. All clients share one connection to the server."""
+def start_pgbouncer(world, postgres, mode="transaction", size=1):
+    """Returns the port of a pooler, whose clients share `size` connections to the server."""
     port = free_port()
     folder = folder_of_user(world)
     (folder / "pgbouncer.ini").write_text(
         f"[databases]\npostgres = host=127.0.0.1 port={postgres.port} user=postgres\n"
         f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n"
-        "auth_type = any\npool_mode = transaction\ndefault_pool_size = 1\n"
+        f"auth_type = any\npool_mode = {mode}\ndefault_pool_size = {size}\n"
     )
     program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
     process = Process([*AS_USER, program, folder / "pgbouncer.ini"], world.log("pgbouncer"), cwd="/")
@@ -97,7 +106,8 @@ class Address(socketserver.ThreadingTCPServer):
 
     def __init__(self, world, target):
         super().__init__(("127.0.0.1", 0), Forwarder)
-        self.url = url_of(self.server_address[1])
+        self.port = self.server_address[1]
+        self.url = url_of(self.port)
         self.target = target
         # The seconds for which notifications are held up.
         self.lag = 0
@@ -109,6 +119,8 @@ class Address(socketserver.ThreadingTCPServer):
 class Forwarder(socketserver.BaseRequestHandler):
     def handle(self):
         with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.server.target)) as server:
+            for each in [server, self.request]:
+                each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             chunks = queue.SimpleQueue()
             threading.Thread(target=self.receive, args=[server, chunks], daemon=True).start()
             threading.Thread(target=self.deliver, args=[chunks], daemon=True).start()

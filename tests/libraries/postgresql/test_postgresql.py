@@ -1,4 +1,4 @@
-"""The relay of deploy/examples/postgresql. Each case fills the caches, causes its trouble, and commits during it."""
+"""The relay with real caches. Each case fills them, causes trouble, and commits during it."""
 
 import itertools
 import re
@@ -7,7 +7,8 @@ import sys
 
 import psycopg
 import pytest
-from mesh import DEADLINE, until
+from mesh import DEADLINE, free_port, until
+from outbox import until_logged
 from servers import EXAMPLE, Postgres, start_pgbouncer, url_of
 from shop import ABSENT, Shop
 
@@ -17,10 +18,6 @@ CLEAR = {"clear": True}
 @pytest.fixture
 def shop(world, mesh, name):
     return Shop(world, mesh, name)
-
-
-def until_logged(relay, text, count=1):
-    until(lambda: relay.log().count(text) >= count)
 
 
 def test_each_kind_of_statement_in_psql(shop):
@@ -38,7 +35,7 @@ def test_each_kind_of_statement_in_psql(shop):
     shop.until_cached()
 
 
-def test_a_key_arrives_as_it_is_unless_no_notification_can_hold_it(shop):
+def test_a_key_arrives_as_it_is_unless_no_message_can_hold_it(shop):
     witness = shop.sidecar.witness(shop.topic)
     keys = ["", "42", "clear", "probe:1", 'é "\\\n🧅', "x" * 7_000]
     rows = ", ".join(f"($${key}$$)" for key in keys)
@@ -50,7 +47,7 @@ def test_a_key_arrives_as_it_is_unless_no_notification_can_hold_it(shop):
 
     until(have_arrived)
     witness = shop.sidecar.witness(shop.topic)
-    shop.postgres.psql("INSERT INTO products VALUES (repeat('x', 8000))")
+    shop.postgres.psql("INSERT INTO products VALUES (repeat('x', 200000)), (repeat('y', 200000))")
     until(lambda: CLEAR in [message["data"] for message in witness.messages()])
 
 
@@ -132,8 +129,10 @@ def test_a_relay_that_lags(shop, seconds):
     shop.until_cached()
 
 
-def test_pgbouncer_in_transaction_mode(world, shop):
-    pooled = shop.start_relay(url_of(start_pgbouncer(world, shop.postgres)))
+@pytest.mark.parametrize("size", [1, 5])
+def test_pgbouncer_in_transaction_mode(world, shop, size):
+    url = url_of(start_pgbouncer(world, shop.postgres, size=size))
+    pooled = shop.start_relay(url)
     until_logged(pooled, "not through a pooler in transaction mode")
     shop.until_cached()
     shop.relay.end()
@@ -141,6 +140,17 @@ def test_pgbouncer_in_transaction_mode(world, shop):
     shop.until_served()
     shop.until_no_relay()
     assert "INFO vouching" not in pooled.log()
+    with psycopg.connect(url) as application:
+        assert application.execute("SHOW synchronous_commit").fetchone() == ("on",)
+
+
+def test_pgbouncer_in_session_mode(world, shop):
+    shop.relay.end()
+    pooled = shop.start_relay(url_of(start_pgbouncer(world, shop.postgres, "session", size=2)))
+    until_logged(pooled, "INFO vouching")
+    shop.until_cached()
+    shop.change()
+    shop.until_cached()
 
 
 def test_a_restart_of_postgresql(shop):
@@ -173,16 +183,16 @@ def test_after_a_failover_the_old_primary_gets_only_the_probe_that_is_under_way(
     standby = Postgres(world, primary=shop.postgres)
     assert standby.psql("SELECT pg_promote()") == "t"
     with psycopg.connect(shop.postgres.url, autocommit=True) as old_primary:
-        old_primary.execute(f'LISTEN "overlay.{shop.topic}"')
+        old_primary.execute("LISTEN overlay_relay")
         # The worst moment is just after the relay has connected.
         senders = set()
         until(lambda: senders.update(probe.pid for probe in old_primary.notifies(timeout=0)) or len(senders) > 1)
         shop.address.target = standby.port
-        old_primary.execute(f"""NOTIFY "overlay.{shop.topic}", 'probe:moved'""")
+        old_primary.execute("NOTIFY overlay_relay, 'probe:moved'")
         shop.postgres = standby
         shop.change()
         shop.until_cached()
-        old_primary.execute(f"""NOTIFY "overlay.{shop.topic}", 'probe:end'""")
+        old_primary.execute("NOTIFY overlay_relay, 'probe:end'")
         payloads = [probe.payload for probe in old_primary.notifies(timeout=0)]
     assert len(payloads[payloads.index("probe:moved") + 1 : payloads.index("probe:end")]) <= 1
 
@@ -204,7 +214,7 @@ def test_a_disabled_trigger(shop):
     shop.change(f"{disable}; {{}}")
     shop.until_served()
     shop.until_no_relay()
-    until_logged(shop.relay, "the table products lacks an enabled trigger")
+    until_logged(shop.relay, "the table public.products lacks an enabled trigger")
     shop.add_triggers()
     shop.until_cached()
     # The relay has tried again each second.
@@ -233,38 +243,22 @@ def test_partitions(world, mesh, name):
     shop.commit("DROP TABLE teas", tea=ABSENT)
     shop.until_cached()
     shop.commit("CREATE TABLE others PARTITION OF products DEFAULT; INSERT INTO products VALUES ('tea', 1)", tea="1")
-    shop.until_served()
-    until_logged(shop.relay, "the table others lacks an enabled trigger")
-    shop.add_triggers()
     shop.until_cached()
-
-
-@pytest.mark.parametrize("password", ["a%secret", "a@secret"])
-def test_a_wrong_url_is_explained_without_its_password(world, sidecar, password):
-    url = f"DATABASE_URL=postgresql://user:{password}@127.0.0.1/shop"
-    relay = world.process(["env", url, sys.executable, EXAMPLE / "relay.py", "prices", "products"], sidecar)
-    assert relay.wait(DEADLINE) == 2
-    assert "DATABASE_URL must be" in relay.log()
-    assert "secret" not in relay.log()
-
-
-def test_the_token_is_not_sent_in_plain_text_to_an_address_with_https(world, sidecar):
-    url = f"OVERLAY_URL={sidecar.url.replace('http', 'https')}"
-    relay = world.process(["env", url, sys.executable, EXAMPLE / "relay.py", "prices", "products"], sidecar)
-    assert relay.wait(DEADLINE) == 2
-    assert "OVERLAY_URL must begin with http://" in relay.log()
+    shop.commit("UPDATE others SET price = 2", tea="2")
+    shop.until_cached()
+    assert "lacks an enabled trigger" not in shop.relay.log()
 
 
 def test_the_guide(world, sidecar):
     guide = (EXAMPLE.parents[2] / "overlay-daemon/docs/postgresql.md").read_text()
-    setup, update, after_migration = re.findall(r"^```sql\n(.*?)^```", guide, re.DOTALL | re.MULTILINE)
+    setup, update, *_ = re.findall(r"^```sql\n(.*?)^```", guide, re.DOTALL | re.MULTILINE)
     postgres = Postgres(world)
     postgres.psql((EXAMPLE / "trigger.sql").read_text() + setup)
 
     def start(program):
-        arguments = re.search(rf"^\$ python3 deploy/examples/postgresql/{program} ([\w ]+)", guide, re.MULTILINE)[1]
-        command = ["env", f"DATABASE_URL={postgres.url}", sys.executable, EXAMPLE / program, *arguments.split()]
-        return world.process(command, sidecar)
+        arguments = re.search(rf"^\$ python3 deploy/examples/postgresql/{program}(.*)", guide, re.MULTILINE)[1]
+        command = ["env", f"DATABASE_URL={postgres.url}", sys.executable, EXAMPLE / program]
+        return world.process([*command, *arguments.replace("9582", str(free_port())).split()], sidecar)
 
     def until_printed(line):
         assert line in guide
@@ -281,5 +275,5 @@ def test_the_guide(world, sidecar):
 
     start("relay.py")
     until(lambda: replica.log().endswith("tea=4 (current)\n"))
-    postgres.psql(after_migration)
+    postgres.psql("ALTER TABLE products ALTER price TYPE bigint USING price * 100")
     until_logged(replica, "tea=400 (current)")

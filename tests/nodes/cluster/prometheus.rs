@@ -81,9 +81,11 @@ pub(crate) fn answers_dashboard_and_alerts(world: &World) -> Result<()> {
     world.admin().apply(APPS, &pod.to_string())?;
 
     prometheus::answers_dashboard(world)?;
+    // The first is a label. No relay runs here: the tier `postgresql` evaluates its alert with a real one.
+    let exempt = ["overlay_rustyonions_io_name", "overlay_relay_ready"];
     for alert in prometheus::evaluates_alerts(world)? {
         let words = alert.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        for metric in words.filter(|word| word.starts_with("overlay_") && *word != "overlay_rustyonions_io_name") {
+        for metric in words.filter(|word| word.starts_with("overlay_") && !exempt.contains(word)) {
             prometheus::wait_for(world, metric)?;
         }
     }

@@ -588,6 +588,30 @@ tests:
       - { expr: *SidecarsOutdated, eval_time: 2889m, exp_samples: [] } # not for long enough
       - { expr: *SidecarsOutdated, eval_time: 2900m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *SidecarsOutdated, eval_time: 2920m, exp_samples: [] } # gone
+  - name: OverlayRelayNotVouching
+    interval: 1m
+    input_series:
+      - series: overlay_relay_ready{namespace="shop",job="shop/prices-relay",pod="old"}
+        values: 1+0x15 0+0x15 stale
+      # An update whose new pod is not ready, and the relay of another database.
+      - series: overlay_relay_ready{namespace="shop",job="shop/prices-relay",pod="new"}
+        values: 0+0x15 stale
+      - series: overlay_relay_ready{namespace="shop",job="shop/users-relay"}
+        values: 1+0x130
+      # A relay that has never started.
+      - series: up{namespace="shop",job="shop/stock-relay",endpoint="overlay-relay"}
+        values: _x110 0+0x20
+      - series: up{namespace="shop",job="shop/web",endpoint="metrics"}
+        values: 0+0x130
+    promql_expr_test:
+      - expr: &RelayNotVouching count(ALERTS{alertname="OverlayRelayNotVouching",alertstate="firing",namespace!=""})
+        eval_time: 15m
+        exp_samples: [] # well
+      - { expr: *RelayNotVouching, eval_time: 17m, exp_samples: [] } # not for long enough
+      - { expr: *RelayNotVouching, eval_time: 20m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *RelayNotVouching, eval_time: 80m, exp_samples: [{ value: 1 }] } # gone
+      - { expr: *RelayNotVouching, eval_time: 100m, exp_samples: [] } # gone for over an hour
+      - { expr: *RelayNotVouching, eval_time: 120m, exp_samples: [{ value: 1 }] } # never started
   - name: OverlayUpgradeStuck
     interval: 1m
     input_series:

@@ -233,12 +233,20 @@ tier_sdk_frameworks() {
     check "frameworks" libraries frameworks
 }
 
-tier postgresql on-demand "caches in four languages follow a real PostgreSQL, while its relay, the database and the mesh fail"
+tier postgresql on-demand "caches in four languages follow PostgreSQL 14 and the newest, while the relay, the database and the mesh fail"
 tier_postgresql() {
-    need_languages && need pg_createcluster:postgresql && PATH=$PATH:/usr/sbin need pgbouncer && need_programs || return
-    # As root, the tests run PostgreSQL as another user, whose folder is below this one.
+    need_languages && PATH=$PATH:/usr/sbin need pgbouncer prometheus && need_programs || return
+    # As root, the tests run PostgreSQL as another user, who may not reach the cache. Its programs and data are below this folder.
     chmod a+x "$work"
-    check "the relay" libraries postgresql --numprocesses 2
+    local package folder
+    for package in postgresql=14 postgresql; do
+        folder=$work/${package/=/-}
+        if (umask 022 && install_from_conda "$folder" "$package"); then
+            OVERLAY_POSTGRESQL=$folder/bin check "$("$folder/bin/pg_config" --version)" libraries postgresql --numprocesses 2
+        else
+            fail "$tier: $package is missing: install micromamba, which gets it from conda-forge"
+        fi
+    done
 }
 
 ## The source, and other builds of it

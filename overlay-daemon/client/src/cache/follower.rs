@@ -1,6 +1,7 @@
 //! Passes the messages of a cache's topic, and the state of its subscription, to its store.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use overlay_protocol::identity::Topic;
 use overlay_protocol::time::Time;
@@ -9,12 +10,15 @@ use tokio::time::sleep;
 
 use super::locked_store::LockedStore;
 use super::message::{self, Notice};
+use super::outage::{News, OutageLog};
 use crate::cache_registry::Invalidation;
 use crate::client::Client;
 use crate::currency::Currency;
 use crate::retry::backoff;
 use crate::subscribe::driver::SubscribeError;
 use crate::subscribe::subscription::{Event, State, Update};
+
+const CHECK_OUTAGE_EVERY: Duration = Duration::from_secs(1);
 
 pub(super) struct Follower<V> {
     pub(super) client: Client,
@@ -25,8 +29,29 @@ pub(super) struct Follower<V> {
 }
 
 impl<V> Follower<V> {
-    /// Subscribes again and again. A subscription resumes by itself, so only a refusal ends one.
     pub(super) async fn run(&self) {
+        tokio::join!(self.stay_subscribed(), self.log_outages());
+    }
+
+    async fn log_outages(&self) {
+        let mut log = OutageLog::default();
+        let topic = &self.topic;
+        loop {
+            match self.store.with(|store, time| log.check(store.reason(time.now), time.now)) {
+                Some(News::Lasts { reason }) => {
+                    tracing::warn!("the cache of {topic} is not current, so all reads go to its loader: {reason}");
+                }
+                Some(News::Ended { after_ms }) => {
+                    tracing::warn!("the cache of {topic} is current again after {} s", after_ms / 1_000);
+                }
+                None => {}
+            }
+            sleep(CHECK_OUTAGE_EVERY).await;
+        }
+    }
+
+    /// Subscribes again and again. A subscription resumes by itself, so only a refusal ends one.
+    async fn stay_subscribed(&self) {
         let mut backoff = backoff();
         loop {
             if let Err(error) = self.follow().await {

@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use tokio::task::JoinSet;
 
 use super::flights::Start;
 use super::follower::Follower;
-use super::loader::{Load, LoadMany, LoaderId};
-use super::locked_store::{LockedStore, Read, Ready};
+use super::loader::{Load, LoadMany, LoaderId, Misspelling};
+use super::locked_store::{LockedStore, Progress, Read, Ready};
 use super::sender::Sender;
 use super::store::{CacheStats, Config, HEARTBEAT_MS, NO_RELAY};
 use crate::cache_registry::{Invalidation, Member};
@@ -48,6 +49,7 @@ struct Inner<V, E> {
     load: Load<V, E>,
     load_many: Option<LoadMany<V, E>>,
     loader_id: LoaderId,
+    has_warned_of_spelling: AtomicBool,
     sender: Arc<Sender>,
     /// None if the cache is closed, or its client is in memory.
     follower: Mutex<Option<JoinSet<()>>>,
@@ -69,6 +71,7 @@ impl<V: Clone + Send + Sync + 'static, E: 'static> Cache<V, E> {
             load,
             load_many,
             loader_id: LoaderId::new(),
+            has_warned_of_spelling: AtomicBool::new(false),
             sender: Arc::new(Sender::new(client.clone(), topic.clone())),
             follower: Mutex::new((!is_in_memory).then(JoinSet::new)),
             follower_failure: watch::Sender::default(),
@@ -96,6 +99,9 @@ impl<V: Clone + Send + Sync + 'static, E: 'static> Cache<V, E> {
 
     /// Like [`Self::get`] for each key, with one call of [the loader for many keys](super::CacheBuilder::with_load_many)
     /// for those that this caller must load. A key that this loader leaves out is missing in the result.
+    ///
+    /// If the loader's result lacks one key and adds another, that may be one key in two spellings. The cache then warns,
+    /// and gets the keys that the result lacks from the loader for one key.
     ///
     /// # Errors
     /// This caller's own load has failed.
@@ -126,9 +132,10 @@ impl<V: Clone + Send + Sync + 'static, E: 'static> Cache<V, E> {
             let mut own = Vec::new();
             for (read, step) in std::mem::take(&mut reads).into_iter().zip(steps) {
                 match step {
-                    Some(Ready::Share(value)) => drop(values.insert(read.key.to_owned(), V::clone(&value))),
-                    Some(Ready::Load(start)) => own.push((read, start)),
-                    None => reads.push(read),
+                    Progress::Ready(Ready::Share(value)) => drop(values.insert(read.key.to_owned(), V::clone(&value))),
+                    Progress::Ready(Ready::Load(start)) => own.push((read, start)),
+                    Progress::Absent => {}
+                    Progress::Waiting(_) => reads.push(read),
                 }
             }
             if !own.is_empty() {
@@ -217,22 +224,36 @@ impl<V: Clone + Send + Sync + 'static, E: 'static> Cache<V, E> {
         match self.0.loader_id.run((self.0.load)(read.key.to_owned())).await {
             Ok(value) => Ok(read.succeed(start, value)),
             Err(error) => {
-                read.fail();
+                read.fail(start);
                 Err(error)
             }
         }
     }
 
     async fn load_many(&self, load: &LoadMany<V, E>, reads: Vec<(Read<'_, V>, Start)>) -> Result<Vec<(String, V)>, E> {
-        self.0.store.with(|store, _| store.count_load());
-        let keys = reads.iter().map(|(read, _)| read.key.to_owned()).collect();
-        let (loaded, outcome) = match self.0.loader_id.run(load(keys)).await {
-            Ok(loaded) => (loaded, Ok(())),
-            Err(error) => (HashMap::new(), Err(error)),
-        };
+        let keys: Vec<&str> = reads.iter().map(|(read, _)| read.key).collect();
+        let loaded = self.load_checked(load, &keys).await.inspect_err(|_| self.0.store.fail_all(&reads))?;
         let values = self.0.store.finish_all(&reads, loaded);
-        outcome?;
         Ok(values.into_iter().map(|(key, value)| (key, V::clone(&value))).collect())
+    }
+
+    /// The other libraries fail for a key in another spelling. Here, only a loader can make an error.
+    async fn load_checked(&self, load: &LoadMany<V, E>, keys: &[&str]) -> Result<HashMap<String, V>, E> {
+        self.0.store.with(|store, _| store.count_load());
+        let call = load(keys.iter().map(ToString::to_string).collect());
+        let mut loaded = self.0.loader_id.run(call).await?;
+        let Some(misspelling) = Misspelling::find(keys, &loaded) else { return Ok(loaded) };
+        if !self.0.has_warned_of_spelling.swap(true, Ordering::Relaxed) {
+            tracing::warn!("the cache of {} loads keys one by one, because {misspelling}", self.0.topic);
+        }
+        for &key in keys {
+            if !loaded.contains_key(key) {
+                self.0.store.with(|store, _| store.count_load());
+                let value = self.0.loader_id.run((self.0.load)(key.to_owned())).await?;
+                loaded.insert(key.to_owned(), value);
+            }
+        }
+        Ok(loaded)
     }
 
     async fn send(&self, invalidation: Invalidation) -> Result<(), PublishError> {

@@ -1,6 +1,6 @@
 //! Runs the application's loaders, and tells whether a read comes from within one.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::BoxFuture;
@@ -10,6 +10,26 @@ use super::store::Caller;
 pub(super) type Load<V, E> = Box<dyn Fn(String) -> BoxFuture<'static, Result<V, E>> + Send + Sync>;
 pub(super) type LoadMany<V, E> =
     Box<dyn Fn(Vec<String>) -> BoxFuture<'static, Result<HashMap<String, V>, E>> + Send + Sync>;
+
+/// Two keys of a load of many that may be the same, in two spellings.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the result of its loader for many keys lacks the key {lacking:?} and adds {added:?}: return only the keys that it \
+     was given, in the same spelling"
+)]
+pub(super) struct Misspelling {
+    lacking: String,
+    added: String,
+}
+
+impl Misspelling {
+    pub(super) fn find<V>(keys: &[&str], loaded: &HashMap<String, V>) -> Option<Self> {
+        let lacking = keys.iter().filter(|key| !loaded.contains_key(**key)).min()?;
+        let asked: HashSet<&str> = keys.iter().copied().collect();
+        let added = loaded.keys().filter(|key| !asked.contains(key.as_str())).min()?;
+        Some(Self { lacking: (*lacking).to_owned(), added: added.clone() })
+    }
+}
 
 tokio::task_local! {
     /// The cache whose loader is running. None if those of several caches are, one within the other.

@@ -52,19 +52,24 @@ impl<V> LockedStore<V> {
         self.entry_or_read(key, lookup)
     }
 
-    /// Like [`Self::lookup`] for each key. It takes one lock, so that two callers of the same keys don't get some each.
+    /// Like [`Self::lookup`] for each key, for reads that also share an absence. It takes one lock, so that two callers of
+    /// the same keys don't get some each.
     pub(super) fn lookup_all<'a>(&'a self, keys: &'a [String], caller: Caller) -> Vec<Result<Arc<V>, Read<'a, V>>> {
         let mut lookups = Vec::new();
         self.with(|store, time| {
             for key in keys {
-                lookups.push(store.lookup(key, caller, time.now));
+                let lookup = store.lookup(key, caller, time.now);
+                if let Lookup::Miss(turn) = lookup {
+                    store.accept_absence(turn);
+                }
+                lookups.push(lookup);
             }
         });
         keys.iter().zip(lookups).map(|(key, lookup)| self.entry_or_read(key, lookup)).collect()
     }
 
-    /// Reports the result of a load of many keys, and returns what its caller gets. A key without a value counts as failed.
-    /// It takes one lock, so that a waiter who must load next learns of all its keys at once.
+    /// Reports the result of a load of many keys, and returns what its caller gets. It takes one lock, so that a waiter
+    /// who must load next learns of all its keys at once.
     pub(super) fn finish_all(
         &self,
         reads: &[(Read<'_, V>, Start)],
@@ -73,14 +78,23 @@ impl<V> LockedStore<V> {
         let mut values = Vec::new();
         self.with(|store, time| {
             for (read, start) in reads {
-                let Some((key, value)) = loaded.remove_entry(read.key) else {
-                    store.handle_failure(read.turn, time.now);
-                    continue;
-                };
-                values.push((key, store.handle_success(read.key, read.turn, *start, Arc::new(value), time.now)));
+                let own = loaded.remove(read.key).map(Arc::new);
+                let first = store.handle_result(read.key, read.turn, *start, own.as_ref(), time.now);
+                if let Some(value) = first.or(own) {
+                    values.push((read.key.to_owned(), value));
+                }
             }
         });
         values
+    }
+
+    /// Like [`Self::finish_all`], for a load that has failed.
+    pub(super) fn fail_all(&self, reads: &[(Read<'_, V>, Start)]) {
+        self.with(|store, time| {
+            for (read, start) in reads {
+                store.handle_failure(read.turn, *start, time.now);
+            }
+        });
     }
 
     fn entry_or_read<'a>(&'a self, key: &'a str, lookup: Lookup<Arc<V>>) -> Result<Arc<V>, Read<'a, V>> {
@@ -95,17 +109,24 @@ impl<V> LockedStore<V> {
         self.wait(|store, waker, now| Ready::of(store.poll(read.turn, waker, now))).await
     }
 
-    /// Waits until any of the reads is ready. Returns an item for each.
-    pub(super) async fn wait_for_any(&self, reads: &[Read<'_, V>]) -> Vec<Option<Ready<V>>> {
+    /// Waits until any of the reads need not wait. Returns an item for each.
+    pub(super) async fn wait_for_any(&self, reads: &[Read<'_, V>]) -> Vec<Progress<V>> {
         self.wait(|store, waker, now| {
             let mut steps = Vec::new();
             for read in reads {
-                steps.push(Ready::of(store.poll(read.turn, waker, now)));
+                if store.is_absent(read.turn) {
+                    steps.push(Progress::Absent);
+                    continue;
+                }
+                let step = Ready::of(store.poll(read.turn, waker, now));
+                steps.push(step.map_or_else(Progress::Waiting, Progress::Ready));
             }
-            if steps.iter().any(Result::is_ok) {
-                return Ok(steps.into_iter().map(Result::ok).collect());
+            let mut due = Millis::NEVER;
+            for step in &steps {
+                let Progress::Waiting(until) = step else { return Ok(steps) };
+                due = due.min(*until);
             }
-            Err(steps.into_iter().filter_map(Result::err).min().unwrap_or(Millis::NEVER))
+            Err(due)
         })
         .await
     }
@@ -130,6 +151,14 @@ impl<V> LockedStore<V> {
     fn lock(&self) -> MutexGuard<'_, State<V>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// How far one of several reads has got.
+pub(super) enum Progress<V> {
+    Ready(Ready<V>),
+    Absent,
+    /// It must be polled again at this time.
+    Waiting(Millis),
 }
 
 /// How a read goes on after its wait.
@@ -162,8 +191,8 @@ impl<V> Read<'_, V> {
         self.store.with(|store, time| store.handle_success(self.key, self.turn, start, value, time.now))
     }
 
-    pub(super) fn fail(self) {
-        self.store.with(|store, time| store.handle_failure(self.turn, time.now));
+    pub(super) fn fail(self, start: Start) {
+        self.store.with(|store, time| store.handle_failure(self.turn, start, time.now));
     }
 }
 

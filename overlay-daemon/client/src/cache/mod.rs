@@ -7,7 +7,7 @@
 //!
 //! | Files | Job |
 //! | --- | --- |
-//! | `message`, `flights`, `store`, `outbox` | the decisions, without sockets, clocks or tasks |
+//! | `message`, `flights`, `store`, `outbox`, `outage` | the decisions, without sockets, clocks or tasks |
 //! | `locked_store` | gives the store its clock, and lets callers wait for it |
 //! | `follower`, `sender` | the tasks that receive and send invalidations |
 //! | `loader`, `handle`, `builder` | what applications hold |
@@ -16,6 +16,7 @@ mod message;
 mod flights;
 mod store;
 mod outbox;
+mod outage;
 
 mod locked_store;
 mod follower;

@@ -141,21 +141,44 @@ impl<V: Clone> Store<V> {
         self.stats.loads += 1;
     }
 
-    /// Returns what the caller of this load gets.
-    pub(super) fn handle_success(&mut self, key: &str, turn: Turn, start: Start, value: V, now: Millis) -> V {
-        let (value, effect) = self.flights.handle_success(turn, start, value, now);
-        match effect {
-            Some(Effect::Keep) => self.keep(key, Entry { value: value.clone(), start }),
-            Some(Effect::Supersede(serial)) if self.entries.peek(key).is_some_and(|old| old.start.serial < serial) => {
-                self.entries.pop(key);
-            }
-            Some(Effect::Supersede(_)) | None => {}
-        }
-        value
+    /// See [`Flights::accept_absence`].
+    pub(super) fn accept_absence(&mut self, turn: Turn) {
+        self.flights.accept_absence(turn);
     }
 
-    pub(super) fn handle_failure(&mut self, turn: Turn, now: Millis) {
-        self.flights.handle_failure(turn, now);
+    pub(super) fn is_absent(&self, turn: Turn) -> bool {
+        self.flights.is_absent(turn)
+    }
+
+    /// Returns what the caller of this load gets.
+    pub(super) fn handle_success(&mut self, key: &str, turn: Turn, start: Start, value: V, now: Millis) -> V {
+        self.handle_result(key, turn, start, Some(&value), now).unwrap_or(value)
+    }
+
+    /// `result` is None for an absent key. Returns what the caller gets in its place, if another load has succeeded first.
+    pub(super) fn handle_result(
+        &mut self,
+        key: &str,
+        turn: Turn,
+        start: Start,
+        result: Option<&V>,
+        now: Millis,
+    ) -> Option<V> {
+        if let Some(first) = self.flights.first_success(turn) {
+            return Some(first);
+        }
+        match (self.flights.handle_result(turn, start, result, now)?, result) {
+            (Effect::Keep, Some(value)) => self.keep(key, Entry { value: value.clone(), start }),
+            (Effect::Supersede(serial), _) if self.entries.peek(key).is_some_and(|old| old.start.serial < serial) => {
+                self.entries.pop(key);
+            }
+            (Effect::Keep | Effect::Supersede(_), _) => {}
+        }
+        None
+    }
+
+    pub(super) fn handle_failure(&mut self, turn: Turn, start: Start, now: Millis) {
+        self.flights.handle_failure(turn, start, now);
     }
 
     pub(super) fn leave(&mut self, turn: Turn, now: Millis) {

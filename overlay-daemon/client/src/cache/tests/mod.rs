@@ -2,12 +2,16 @@
 
 mod seeded;
 
+use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
 use overlay_protocol::time::Millis;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 use super::flights::Step;
+use super::outage::{News, OutageLog};
 use super::store::{Caller, Config, Lookup, NO_RELAY, Store};
 use crate::client::Client;
 use crate::currency::Currency;
@@ -80,7 +84,8 @@ fn a_caller_does_not_wait_for_a_load_that_has_just_failed() {
     let mut store = store();
     store.handle_heartbeat(now);
     let Lookup::Miss(failed) = store.lookup("a", Caller::Application, now) else { panic!("an empty store has a hit") };
-    store.handle_failure(failed, now);
+    let Step::Load(start) = store.poll(failed, Waker::noop(), now) else { panic!("the only caller does not load") };
+    store.handle_failure(failed, start, now);
     let Lookup::Miss(next) = store.lookup("a", Caller::Application, now) else { panic!("an error is kept") };
     store.leave(failed, now);
     assert!(matches!(store.poll(next, Waker::noop(), now), Step::Load(_)));
@@ -97,5 +102,54 @@ async fn by_default_an_entry_lasts_for_an_hour() {
             cache.get("a").await.unwrap();
         }
         assert_eq!(caches.each_ref().map(|cache| cache.stats().loads), want);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_query_of_8_seconds_runs_as_often_in_an_outage_as_without_one() {
+    for is_current in [true, false] {
+        let client = Client::in_memory();
+        client.set_current(is_current).unwrap();
+        let running = Arc::new(());
+        let counter = Arc::downgrade(&running);
+        let load = move |_| {
+            let running = counter.upgrade();
+            async move {
+                sleep(Duration::from_millis(7_990)).await;
+                drop(running);
+                Ok::<_, ()>(())
+            }
+        };
+        let cache = client.cache("rows".parse().unwrap(), load).build();
+        let mut reads = JoinSet::new();
+        let mut most = 0;
+        for _ in 0..1_000 {
+            let cache = cache.clone();
+            reads.spawn(async move { cache.get("a").await });
+            sleep(Duration::from_millis(30)).await;
+            most = most.max(Arc::strong_count(&running) - 1);
+        }
+        assert_eq!(reads.join_all().await, [Ok(()); 1_000]);
+        assert_eq!(most, 8, "current: {is_current}");
+    }
+}
+
+#[test]
+fn only_an_outage_of_10_seconds_is_news_and_so_is_its_end() {
+    let mut log = OutageLog::default();
+    let lasts = || Some(News::Lasts { reason: NO_RELAY });
+    for (ms, reason, want) in [
+        (0, Some("disconnected"), None),
+        (9_999, Some("disconnected"), None),
+        (10_000, None, None),
+        (11_000, Some("behind"), None),
+        (21_000, Some(NO_RELAY), lasts()),
+        (90_000, Some("partition"), None),
+        (91_000, None, Some(News::Ended { after_ms: 80_000 })),
+        (92_000, None, None),
+        (93_000, Some(NO_RELAY), None),
+        (103_000, Some(NO_RELAY), lasts()),
+    ] {
+        assert_eq!(log.check(reason, Millis(ms)), want, "at {ms}");
     }
 }

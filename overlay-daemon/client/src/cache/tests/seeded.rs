@@ -17,8 +17,7 @@ const KEYS: [&str; 3] = ["a", "b", "c"];
 const STEPS: usize = 300;
 /// The first two caches load from the database, and share a topic. This one loads from the first, and has its own topic.
 const OUTER: usize = 2;
-const SITUATIONS: &str =
-    "hit,shared,shared in an outage,many,left out,nested,failed,panicked,cancelled,overtaken,stuck,reentered";
+const SITUATIONS: &str = "hit,shared,shared in an outage,many,left out,shared absence,nested,failed,panicked,cancelled,overtaken,stuck,reentered";
 
 /// An error is the number of the read whose load has failed.
 type Rows = Cache<u64, usize>;
@@ -57,6 +56,8 @@ struct State {
     random: fastrand::Rng,
     caches: Vec<Rows>,
     database: PerKey,
+    /// How often a load has left each key out.
+    left_out: PerKey,
     replicas: [Replica; 3],
     is_in_outage: bool,
     reads: Vec<ReadState>,
@@ -113,7 +114,9 @@ impl World {
         if replica == OUTER {
             self.note("nested");
             self.state().replicas[0].keys_read += keys.len() as u64;
-            return self.cache(0).get_many(keys).await;
+            let rows = self.cache(0).get_many(&keys).await?;
+            self.note_left_out(&keys, &rows);
+            return Ok(rows);
         }
         let mut rows: HashMap<_, _> = keys.iter().map(|key| (key.clone(), row(&self.state().database, key))).collect();
         let is_inner = self.state().reads[number].is_inner;
@@ -140,7 +143,14 @@ impl World {
         if rows.iter().any(|(key, loaded)| *loaded < row(&self.state().replicas[replica].arrived, key)) {
             self.note("overtaken");
         }
+        self.note_left_out(&keys, &rows);
         Ok(rows)
+    }
+
+    fn note_left_out(&self, keys: &[String], rows: &HashMap<String, u64>) {
+        for key in keys.iter().filter(|key| !rows.contains_key(*key)) {
+            *self.state().left_out.entry(key.clone()).or_default() += 1;
+        }
     }
 
     /// The future is boxed, because a loader may read.
@@ -149,6 +159,7 @@ impl World {
             let (read, floors, is_in_outage) = self.begin_read(replica, &keys, is_inner);
             let cache = self.cache(replica);
             let hits = cache.stats().hits;
+            let left_out = self.state().left_out.clone();
             let call = async {
                 match &keys[..] {
                     [key] => cache.get(key).await.map(|row| HashMap::from([(key.clone(), row)])),
@@ -170,9 +181,12 @@ impl World {
                         }
                         raise(&mut state.replicas[replica].returned, key, got);
                     }
+                    let is_lost =
+                        |key: &String| !rows.contains_key(key) && row(&state.left_out, key) == row(&left_out, key);
                     match () {
+                        () if keys.iter().any(is_lost) => "FAULT: a key is missing that no load has left out meanwhile",
                         () if rows.len() < keys.len() && has_loaded => "left out",
-                        () if rows.len() < keys.len() => "FAULT: a key is missing",
+                        () if rows.len() < keys.len() => "shared absence",
                         () if keys.len() > 1 => "many",
                         () if is_hit => "hit",
                         () if has_loaded => "loaded",

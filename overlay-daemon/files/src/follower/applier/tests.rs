@@ -150,6 +150,32 @@ fn a_change_that_is_taken_back_during_its_download_is_not_installed() {
 }
 
 #[test]
+fn once_needs_a_current_value_to_confirm_the_files_of_an_earlier_run() {
+    let current = WatchHealth::CurrentSince(Duration::ZERO);
+    for (earlier, value, health, expected) in [
+        (accepted(A), Some(revision(5, A)), current, Completion::Applied),
+        (accepted(A), Some(revision(6, B)), current, Completion::Applied),
+        (accepted(A), Some(revision(5, A)), WatchHealth::Awaited, Completion::Working),
+        (accepted(A), Some(revision(5, A)), WatchHealth::Doubtful, Completion::Unconfirmed),
+        (accepted(A), Some(revision(6, B)), WatchHealth::Doubtful, Completion::Unconfirmed),
+        (accepted(A), Some(revision(4, B)), WatchHealth::Doubtful, Completion::Unconfirmed),
+        (accepted(A), None, WatchHealth::Doubtful, Completion::Unconfirmed),
+        (accepted(A), None, current, Completion::Unconfirmed),
+        (None, Some(revision(6, B)), WatchHealth::Doubtful, Completion::Applied),
+        (None, None, WatchHealth::Doubtful, Completion::Working),
+        (None, None, current, Completion::NoValue),
+    ] {
+        let mut script = Script::new(earlier);
+        script.applier.handle_watch(Watched { value, health, is_vouched: false }, script.now);
+        while let Some(action) = script.next() {
+            let in_place = if matches!(action, Action::Fetch(_)) { earlier } else { accepted(B) };
+            script.applier.handle_done(action, Ok(()), in_place, script.now);
+        }
+        assert_eq!(script.applier.completion(), expected, "{earlier:?}, {value:?}, {health:?}");
+    }
+}
+
+#[test]
 fn a_program_that_starts_with_its_follower_does_not_refuse_by_being_late() {
     let mut script = Script::new(unanswered(B));
     script.watch(revision(5, B));

@@ -1,7 +1,7 @@
 """Reads the responses of HTTP/1.1 (RFC 9112), without I/O.
 
 It is plain Python, because httptools swallows what a signal handler raises and loads in only one interpreter of a
-process, and h11 would double the CPU time of a request.
+process.
 """
 
 import re

@@ -156,6 +156,8 @@ pub(super) struct Connectivity {
     was_whole: bool,
     /// The members that don't run, after that start.
     down: BTreeSet<Host>,
+    /// The last time at which each member was among those.
+    down_at: BTreeMap<Host, u64>,
 }
 
 impl Connectivity {
@@ -225,7 +227,7 @@ impl Connectivity {
     }
 
     /// Tells the ground truth that time has passed without a change.
-    pub(super) fn advance(&self, now: u64, truth: &mut GroundTruth) {
+    pub(super) fn advance(&mut self, now: u64, truth: &mut GroundTruth) {
         self.record_unreachable(now, truth);
         if self.is_settled(now) {
             truth.handle_settled(now);
@@ -234,12 +236,16 @@ impl Connectivity {
         }
     }
 
-    fn record_unreachable(&self, now: u64, truth: &mut GroundTruth) {
+    fn record_unreachable(&mut self, now: u64, truth: &mut GroundTruth) {
         for pair in &self.unreachable {
             truth.last_unreachable_at.insert((pair.from, pair.to), now);
         }
         for host in &self.down {
-            truth.down_at.insert(*host, now);
+            self.down_at.insert(*host, now);
+        }
+        let away = self.down_at.values().filter(|at| now <= **at + CURRENT_MS).count();
+        if away >= 2 {
+            truth.two_away_at = Some(now);
         }
     }
 

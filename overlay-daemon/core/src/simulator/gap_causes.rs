@@ -55,8 +55,7 @@ impl GroundTruth {
         let crashes = self.crashes.iter().filter(|at| **at >= gap.since).count();
         let has_ended = self.ended_at.is_some_and(|at| at >= gap.since);
         let was_troubled = self.troubled_at.is_some_and(|at| at >= gap.since);
-        let members_down = self.down_at.values().filter(|at| **at >= gap.since).count();
-        let has_crashed_beside_absence = crashes >= 1 && members_down >= 2;
+        let has_crashed_beside_absence = crashes >= 1 && self.two_away_at.is_some_and(|at| at >= gap.since);
         let has_unheard_end = crashes >= 2 || has_crashed_beside_absence || (has_ended && was_troubled);
         let causes = [
             (gap.lacks_lost_message, GapCause::Lost),

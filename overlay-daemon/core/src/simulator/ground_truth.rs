@@ -136,8 +136,8 @@ pub(super) struct GroundTruth {
     pub(super) crashes: Vec<u64>,
     /// The last time at which a daemon was cut off, or two were down.
     pub(super) troubled_at: Option<u64>,
-    /// The last time at which each member was down, or had yet to start.
-    pub(super) down_at: BTreeMap<Host, u64>,
+    /// The last time at which two members were away: down, yet to start, or back for less than [`CURRENT_MS`].
+    pub(super) two_away_at: Option<u64>,
     /// When each cut began that was not the first of its disturbance.
     further_cuts: Vec<u64>,
     /// The most congested links in a row. The promise allows [`CURRENT_MS`] for each.
@@ -180,7 +180,7 @@ impl GroundTruth {
             ended_at: None,
             crashes: Vec::new(),
             troubled_at: None,
-            down_at: BTreeMap::new(),
+            two_away_at: None,
             further_cuts: Vec::new(),
             congested_hops: 1,
             last_unreachable_at: BTreeMap::new(),

@@ -229,7 +229,8 @@ impl Reachability {
         if !self.ended.contains(&row.origin) || row.stage == Stage::Done {
             return;
         }
-        // An unmet newcomer seems to be nobody's peer. It is not introduced, unless by a daemon that is missing now.
+        // A newcomer that no daemon within reach has met can only have met one that is missing now. This origin has no
+        // successor yet, so only a split leaves that open.
         if absent.contains(&UNMET) && !self.replaced.contains(&row.origin) {
             if !self.is_split {
                 self.accounted_for.insert(row.origin);

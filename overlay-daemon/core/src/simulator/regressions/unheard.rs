@@ -120,7 +120,8 @@ fn replace_crashed_peer(world: &mut World) {
 fn a_crash_beside_an_unheard_daemon_that_stays_away_causes_a_gap() {
     let cut = |world: &mut World| world.cut(&[0, 1], &[2, 3]);
     // Each leaves the others with another last row of daemon 2.
-    let beginnings: [(usize, &dyn Fn(&mut World)); 4] = [
+    type Beginning<'a> = (usize, &'a dyn Fn(&mut World));
+    let beginnings: [Beginning<'_>; 4] = [
         // It has a newcomer.
         (3, &|world| {
             world.announce_newcomers(4);

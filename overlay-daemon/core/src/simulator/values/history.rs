@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use overlay_protocol::counts::Cause;
 use overlay_protocol::values::{Entry, State, Unknown};
 
 use super::allowed_losses::AllowedLosses;
@@ -177,9 +178,10 @@ impl History {
                 // For such an answer the library says that the key is unknown.
                 let is_lost = matches!(state.unknown, Some(Unknown::LostContent(_)));
                 let awaits_source = has_source(&key) && !state.is_synced();
-                // A client that is not current may end a value by its own clock. It then says "unknown" if the lifetime
+                // A client without a daemon may end a value by its own clock. It then says "unknown" if the lifetime
                 // looks like the real 30 days, which a shortened one does not. The tests of `View` cover that.
-                let ends_at_client = state.doubt.is_some() && self.may_have_reached_amnesia(&key);
+                let is_disconnected = state.doubt.is_some_and(|doubt| doubt.cause == Cause::Disconnected);
+                let ends_at_client = is_disconnected && self.may_have_reached_amnesia(&key);
                 let is_unknown = content.is_none() && (is_lost || awaits_source || ends_at_client);
                 if !is_unknown {
                     self.judge_content(Reading { reader: client, state: &state, asked_at }, &key, content.as_deref());

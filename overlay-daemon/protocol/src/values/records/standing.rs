@@ -146,6 +146,12 @@ impl Standing {
         self.real_sources().next().is_some()
     }
 
+    /// Whether a key with a source may be missing among `values`. A single key that is among them is not.
+    pub(crate) fn has_source_beyond(&self, values: &[Entry]) -> bool {
+        let is_listed = |key: &TopicFilter| values.iter().any(|value| value.key() == key.as_str());
+        self.real_sources().any(|source| source.keys.prefix().is_some() || !is_listed(&source.keys))
+    }
+
     /// The source of an entry's key, if it has one.
     pub(crate) fn source_of(&self, entry: &Entry) -> Option<&SourceState> {
         self.real_sources().find(|source| entry.matches(&source.keys))

@@ -17,7 +17,7 @@ use crate::values::cache::state::{Answer, Change, State};
 use crate::values::model::cursor::StoreCursor;
 use crate::values::model::entry::{Entry, Kind};
 use crate::values::model::store::Store;
-use crate::values::records::standing::{ClientVersion, Unknown};
+use crate::values::records::standing::{ClientVersion, Standing, Unknown};
 
 /// A watch's place in a mirror. The mirror holds its keys until [`Mirror::close`].
 #[derive(Debug)]
@@ -113,6 +113,11 @@ impl Mirror {
         if self.is_disconnected() { self.own_doubt.map(State::unanswered) } else { None }
     }
 
+    /// The part of the standing that concerns these keys, without the keys whose content is lost.
+    fn sources_of(&self, keys: &[TopicFilter]) -> Option<Standing> {
+        Some(self.standing.as_ref()?.for_client(keys, &Store::default(), ClientVersion::Named))
+    }
+
     /// An answer for these loaded keys that has their state, and no values yet.
     fn empty_answer(&self, keys: &[TopicFilter]) -> Option<Answer> {
         let standing = self.standing.as_ref()?.for_client(keys, self.entries.lost(), ClientVersion::Named);
@@ -172,13 +177,17 @@ impl Mirror {
             }
             true
         });
+        if answer.has_source {
+            answer.has_source = self.sources_of(keys)?.has_source_beyond(&answer.values);
+        }
         Some(answer)
     }
 
-    /// Like [`Self::list`], with the tombstones of the single keys that are unknown. The answer's state leaves those out.
+    /// Like [`Self::list`], with the tombstones of the keys whose content is lost. The answer's state leaves out every
+    /// single key that is unknown: these, and those that their source has yet to write.
     pub fn list_with_unknown(&mut self, keys: &[TopicFilter], time: Time) -> Option<(Answer, Vec<Entry>)> {
         let answer = self.list(keys, time)?;
-        let standing = self.standing.as_ref()?.for_client(keys, &Store::default(), ClientVersion::Named);
+        let standing = self.sources_of(keys)?.with_sources(|keys| keys.prefix().is_some());
         let state = State { doubt: self.doubt(), ..State::from(&standing) };
         let unknown = keys.iter().flat_map(|filter| self.entries.lost().matching(filter)).cloned().collect();
         Some((Answer { state, ..answer }, unknown))

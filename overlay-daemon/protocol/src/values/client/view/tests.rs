@@ -5,7 +5,9 @@ use crate::subscriber::{Doubt, SILENCE_MS};
 use crate::values::cache::interests::IDLE_MS;
 use crate::values::model::entry::{Kind, NEVER, Stamp, Version};
 use crate::values::model::horizon::Horizon;
+use crate::values::model::marks::{FillState, Unfilled};
 use crate::values::records::client_record::{CopyProgress, KeyChange, Request};
+use crate::values::records::standing::SourceState;
 use crate::values::{Change, Mode, ReadError, Step};
 
 const TIME: Time = Time { now: Millis(0), unix_ms: 9_000 };
@@ -455,4 +457,34 @@ fn reports_are_listed_again_only_if_the_permissions_have_changed() {
         view.handle_update(id, update(&[]), TIME).unwrap();
         assert_eq!(next_change(&mut view, id).after, after, "{readable:?}");
     }
+}
+
+/// A mirror of all keys, of which only `conf` has a source.
+fn with_source_key(view: &mut View, fill: FillState, entries: &[Entry]) -> MirrorId {
+    let id = add_accepted_mirror(view, &["*"], DAEMON);
+    load(view, id, &["*"], entries);
+    let source = SourceState::new(&"conf".parse().unwrap(), fill);
+    view.handle_update(id, with_standing(update(&[]), |standing| standing.sources.push(source)), TIME).unwrap();
+    id
+}
+
+/// Otherwise one ConfigMap would fail every list that includes it, in each outage.
+#[test]
+fn a_list_that_has_the_single_key_of_a_source_misses_none() {
+    for (key, may_miss_one) in [("conf", false), ("other", true)] {
+        let mut view = View::default();
+        let id = with_source_key(&mut view, FillState::Complete { since_ms: 2_000 }, &[value(key, 2_000)]);
+        assert_eq!(view.mirror(id).unwrap().list(&filters(&["*"]), TIME).unwrap().has_source, may_miss_one);
+    }
+}
+
+#[test]
+fn a_single_key_that_awaits_its_source_fails_a_list_but_no_backup() {
+    let mut view = View::default();
+    let fill = FillState::Unknown { since_ms: 0, cause: Unfilled::NeverFilled };
+    let id = with_source_key(&mut view, fill, &[value("other", 2_000)]);
+    let mirror = view.mirror(id).unwrap();
+    assert!(mirror.list(&filters(&["*"]), TIME).unwrap().state.unknown.is_some());
+    let (answer, lost) = mirror.list_with_unknown(&filters(&["*"]), TIME).unwrap();
+    assert_eq!((answer.state.unknown, answer.values.len(), lost.len()), (None, 1, 0));
 }

@@ -24,12 +24,12 @@ impl Objects {
         loop {
             let Some((daemon, room)) = self.ask_for_room().await else { return false };
             let is_new = rooms.insert(daemon, room).is_none();
-            if may_fit(&sizes, &Vec::from_iter(rooms.values().copied())) {
-                return false;
-            }
             repeats = if is_new { 0 } else { repeats + 1 };
-            if repeats == MAX_REPEATS || !self.connector.is_mesh() {
-                return true;
+            let has_found_all = repeats == MAX_REPEATS || !self.connector.is_mesh();
+            let fits = may_fit(&sizes, &Vec::from_iter(rooms.values().copied()));
+            // The room of one daemon says nothing about that of a second keeper.
+            if has_found_all || (fits && rooms.len() >= KEEPERS) {
+                return !fits;
             }
         }
     }

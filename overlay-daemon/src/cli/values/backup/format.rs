@@ -3,7 +3,8 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use overlay_client::{ObjectName, TopicFilter, Value, ValueSet};
-use overlay_protocol::values::NEVER;
+use overlay_protocol::config::Values;
+use overlay_protocol::values::{Entry, NEVER};
 use overlay_sidecar::format::time::rfc3339;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -31,6 +32,27 @@ pub(super) struct UnknownKey {
     pub(super) key: String,
     /// When the mesh would have begun to call it absent.
     pub(super) until_ms: u64,
+    /// Whether its value has reached the 30 days of amnesia.
+    pub(super) has_expired: bool,
+}
+
+impl UnknownKey {
+    /// The key of the tombstone of a lost content.
+    pub(super) fn of_tombstone(tombstone: &Entry) -> Self {
+        let until_ms = tombstone.lost_until_ms().unwrap_or(NEVER);
+        // Only such a key is unknown for exactly that long.
+        let has_expired = until_ms.saturating_sub(tombstone.stamp().at_ms) == Values::AMNESIA_MS;
+        Self { key: tombstone.key().to_owned(), until_ms, has_expired }
+    }
+
+    /// The key of a large value whose content is lost, before the mesh has noticed that.
+    pub(super) fn of_value(value: &Entry) -> Self {
+        let mut until_ms = value.stamp().at_ms;
+        if value.may_have_imposed_lifetime(Values::AMNESIA_MS) {
+            until_ms = until_ms.saturating_add(Values::AMNESIA_MS);
+        }
+        Self { key: value.key().to_owned(), until_ms, has_expired: false }
+    }
 }
 
 /// Unlike the line of a list, it has the exact bytes, and an end only if the writer has chosen one.
@@ -83,4 +105,25 @@ pub(super) fn is_any_index(file: &str) -> bool {
 pub(super) fn padding(size: u64) -> usize {
     let in_last_block = usize::try_from(size % BLOCK_BYTES as u64).unwrap_or(0);
     (BLOCK_BYTES - in_last_block) % BLOCK_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_protocol::values::model::entry::{Kind, Version};
+
+    use super::*;
+
+    #[test]
+    fn a_key_without_a_ttl_stays_unknown_for_30_days_after_its_end() {
+        let month_ms = Values::AMNESIA_MS;
+        let draft = Entry::new(Kind::Bytes, "a", "", b"1", None).unwrap();
+        let value = draft.written(Version { clock: 0, tag: 0 }, 0, month_ms);
+        for (unknown, has_expired) in [
+            (UnknownKey::of_value(&value), false),
+            (UnknownKey::of_tombstone(&value.lost(1_000, 2 * month_ms)), false),
+            (UnknownKey::of_tombstone(&value.lost(month_ms, 2 * month_ms)), true),
+        ] {
+            assert_eq!((unknown.until_ms, unknown.has_expired), (2 * month_ms, has_expired));
+        }
+    }
 }

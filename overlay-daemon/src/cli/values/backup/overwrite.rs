@@ -23,7 +23,8 @@ pub(super) struct Successor<'a> {
     /// The time of [`Origin::remembers_since`].
     pub(super) remembers_since: Option<SystemTime>,
     pub(super) keys_with_values: HashSet<&'a str>,
-    pub(super) unknown_keys: HashSet<&'a str>,
+    /// The unknown keys whose content was lost before its lifetime ended.
+    pub(super) lost_early: HashSet<&'a str>,
 }
 
 /// Fails if the file at `path` has values that the mesh has lost.
@@ -85,7 +86,7 @@ fn lost_keys(index: Vec<u8>, new: &Successor<'_>, has_lost_data: bool) -> Result
         let is_lost = match member.content {
             Content::Bytes(_) => has_lost_data,
             // The mesh can lose a large content without losing a write.
-            Content::Object(_) | Content::ListedObject(_) => has_lost_data || new.unknown_keys.contains(key),
+            Content::Object(_) | Content::ListedObject(_) => has_lost_data || new.lost_early.contains(key),
             Content::Unknown => false,
         };
         if is_missing && is_lost {

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::stream::BoxStream;
 use overlay_client::{ObjectName, Value, ValueError, ValueSet, Values};
-use overlay_protocol::values::NEVER;
 use overlay_sidecar::format::time::rfc3339;
 use serde_json::json;
 use tar::Header;
@@ -43,11 +42,7 @@ async fn save(values: &Values, args: BackupArgs) -> Result<(), CliError> {
     }
     let remembers_since = state.state().remembers_since_ms.and_then(rfc3339).unwrap_or_default();
     let origin = Origin { prefix, remembers_since };
-    let mut unknown = Vec::new();
-    for tombstone in tombstones {
-        let until_ms = tombstone.lost_until_ms().unwrap_or(NEVER);
-        unknown.push(UnknownKey { key: tombstone.key().to_owned(), until_ms });
-    }
+    let mut unknown: Vec<UnknownKey> = tombstones.iter().map(UnknownKey::of_tombstone).collect();
 
     // The large contents come first. Only their download may show that more keys are unknown.
     let mut archive = Destination::open_for(output, Readers::Owner)?;
@@ -61,7 +56,11 @@ async fn save(values: &Values, args: BackupArgs) -> Result<(), CliError> {
             origin: &origin,
             remembers_since: state.remembers_since(),
             keys_with_values: saved.iter().map(|value| value.key()).collect(),
-            unknown_keys: unknown.iter().map(|unknown| unknown.key.as_str()).collect(),
+            lost_early: unknown
+                .iter()
+                .filter(|unknown| !unknown.has_expired)
+                .map(|unknown| unknown.key.as_str())
+                .collect(),
         };
         overwrite::check(path, &successor).await?;
     }
@@ -103,7 +102,7 @@ async fn save_objects<'a>(
         };
         let cannot_save = |error: CliError| CliError::Failed(format!("cannot save {}: {error}", value.key()));
         let Some(content) = download(values, value).await.map_err(cannot_save)? else {
-            unknown.push(UnknownKey { key: value.key().to_owned(), until_ms: value.entry().stamp().at_ms });
+            unknown.push(UnknownKey::of_value(value.entry()));
             continue;
         };
         save_object(value, name, content, archive, progress).await.map_err(cannot_save)?;

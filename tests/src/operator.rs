@@ -250,7 +250,6 @@ pub fn helm(plane: &ControlPlane, arguments: &[&str]) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// A list of strings.
 /// Creates the OverlayNode `node` as an upgrade from 0.12 finds it: its rollouts need not set `newTemplates`. The CRD lacks
 /// that rule meanwhile.
 pub fn store_as_0_12(admin: &Kubectl, namespace: &str, node: &Value) -> Result<()> {
@@ -280,6 +279,7 @@ pub fn store_as_0_12(admin: &Kubectl, namespace: &str, node: &Value) -> Result<(
     })
 }
 
+/// A list of strings.
 fn strings(list: &Value) -> Vec<String> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }

@@ -262,7 +262,7 @@ groups:
         expr: |
           max by (namespace, overlay_rustyonions_io_name) (
             (overlay_value_bytes - overlay_value_tombstone_bytes) / overlay_value_bytes_limit > 0.9
-            or overlay_values / overlay_value_keys_limit > 0.9
+            or (overlay_values + overlay_values_lost_contents) / overlay_value_keys_limit > 0.9
             or increase(overlay_value_capacity_refusals_total[5m]) > 0
             or overlay_values_wrong_clock > 0
           )

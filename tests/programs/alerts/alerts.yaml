@@ -311,6 +311,18 @@ tests:
         exp_samples: [] # well
       - { expr: *ValuesRefused, eval_time: 25m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *ValuesRefused, eval_time: 40m, exp_samples: [] } # gone
+  - name: OverlayValuesRefused counts lost keys
+    interval: 1m
+    input_series:
+      - series: overlay_values{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 50+0x40
+      - series: overlay_value_keys_limit{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 100+0x40
+      - series: overlay_values_lost_contents{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 0+0x20 45+0x19
+    promql_expr_test:
+      - { expr: *ValuesRefused, eval_time: 15m, exp_samples: [] }
+      - { expr: *ValuesRefused, eval_time: 35m, exp_samples: [{ value: 1 }] }
   - name: OverlayValuesRefused counts no tombstones
     interval: 1m
     input_series:

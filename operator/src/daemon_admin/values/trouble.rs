@@ -92,7 +92,9 @@ impl Trouble {
         match self {
             Self::Full => "raise spec.values.memory or spec.values.maxKeys, or delete values",
             Self::WrongClock => "set the clocks of the nodes",
-            Self::SourceUnknown => "let its source fill it (`overlay-daemon status` in a daemon's pod names it)",
+            Self::SourceUnknown => {
+                "let its source fill it (`overlay-daemon value list '*'` in a daemon's pod names it)"
+            }
             Self::ContentLost => {
                 "set that key again, or delete it (`overlay-daemon value delete-lost --dry-run '*'` names it)"
             }

@@ -496,8 +496,8 @@ spec:
                           description: >-
                             The permissions for objects, which are blobs that are stored in the mesh under
                             their hash. With get, the holder may read any object whose name it knows. With
-                            put, it may store objects and remove any object. At most 2. A change issues new
-                            tokens, which reach running pods without a restart.
+                            put, it may store objects, and remove those that no value uses. At most 2. A change
+                            issues new tokens, which reach running pods without a restart.
                           items:
                             description: Something to do with objects.
                             enum:
@@ -4605,8 +4605,8 @@ spec:
                           description: >-
                             The permissions for objects, which are blobs that are stored in the mesh under
                             their hash. With get, the holder may read any object whose name it knows. With
-                            put, it may store objects and remove any object. At most 2. A change issues new
-                            tokens, which reach running pods without a restart.
+                            put, it may store objects, and remove those that no value uses. At most 2. A change
+                            issues new tokens, which reach running pods without a restart.
                           items:
                             description: Something to do with objects.
                             enum:
@@ -4730,8 +4730,8 @@ spec:
                     description: >-
                       The permissions for objects, which are blobs that are stored in the mesh under
                       their hash. With get, the holder may read any object whose name it knows. With
-                      put, it may store objects and remove any object. At most 2. A change issues new
-                      tokens, which reach running pods without a restart.
+                      put, it may store objects, and remove those that no value uses. At most 2. A change
+                      issues new tokens, which reach running pods without a restart.
                     items:
                       description: Something to do with objects.
                       enum:
@@ -5261,7 +5261,7 @@ spec:
                     minimum: 1
                     type: integer
                   maxLifetime:
-                    description: "The maximum lifetime of a value in the key-value store. A value also gets this lifetime if its writer gives none. With amnesia (daemons keep everything in memory), it is at most 720h, which is also the default. Without amnesia, there is no limit by default. Unless this field is set, the condition ValuesReady warns seven days before a value without a source ends in this way. Range: 10s to 87600h. A change applies to later writes, without a restart."
+                    description: "The maximum lifetime of a value in the key-value store. A value also gets this lifetime if its writer gives none. With amnesia (daemons keep everything in memory), it is at most 720h, which is also the default. Without amnesia, there is no limit by default. Unless this field is set, a key without a source whose value ends in this way is unknown instead of absent, and the condition ValuesReady warns seven days before. Range: 10s to 87600h. A change of the lifetime applies to later writes, without a restart."
                     maxLength: 24
                     type: string
                     x-kubernetes-validations:
@@ -5559,9 +5559,6 @@ spec:
                         description: TLS handshakes that a daemon performs at once.
                         format: int64
                         type: integer
-                      maxHops:
-                        description: Unused. Only an operator of version 0.11 or earlier writes it.
-                        type: integer
                       maxSessions:
                         description: Sessions that a daemon holds at once.
                         format: int64
@@ -5663,7 +5660,9 @@ spec:
                         type: object
                       type: array
                     content:
-                      description: The BLAKE3 hash of the key's current version, if the key has a value.
+                      description: >-
+                        The BLAKE3 hash of the key's current version, if the key has a value. Only its
+                        first 16 digits are shown, unless the key is written from a ConfigMap.
                       type: string
                     key:
                       description: The key in the mesh whose value the pods get as files.
@@ -5674,7 +5673,7 @@ spec:
                         unreachable.
                       properties:
                         content:
-                          description: The BLAKE3 hash of the key's new version.
+                          description: The BLAKE3 hash of the key's new version, as long as that in `content`.
                           type: string
                         failures:
                           description: >-
@@ -5807,9 +5806,6 @@ spec:
                   has seen the OverlayNode.
                 format: int64
                 type: integer
-              oldestDaemon:
-                description: Unused. Only an operator of version 0.11 or earlier writes it.
-                type: string
               operatorLease:
                 description: >-
                   The Lease of the operator that keeps configMaps and files up to date, as

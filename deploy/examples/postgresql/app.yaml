@@ -28,5 +28,5 @@ spec:
           readinessProbe: {httpGet: {path: /readyz, port: overlay-relay}, periodSeconds: 2}
           # A restart doesn't help while the database or the mesh is down, so this asks only whether the process answers.
           livenessProbe: {httpGet: {path: /metrics, port: overlay-relay}, timeoutSeconds: 5, failureThreshold: 6}
-          resources: {requests: {cpu: 50m, memory: 64Mi}}
+          resources: {requests: {cpu: 100m, memory: 64Mi}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}

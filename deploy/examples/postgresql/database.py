@@ -76,7 +76,7 @@ class Database:
     """The relay's session. It outlasts failures of the sidecar, because a full database would grant no other."""
 
     has_more_to_prune: bool
-    # That of the last read.
+    # The snapshot of the last read. The next read returns what this one did not see.
     _snapshot: str
     # The start of the last renewal, and of the last one that preceded a read, by the database's clock.
     _renewed_at: float
@@ -92,7 +92,8 @@ class Database:
         self._listen(PROBE_CHANNEL)
         self._has_pooler = self._query("SELECT pg_backend_pid()") != [(connection.info.backend_pid,)]
         if self._has_pooler:
-            # It may share the session with others, whose settings must not change.
+            # A pooler in transaction mode would pass the settings below on to its other clients. With such a pooler,
+            # the probe fails first.
             self._probe(connect())
         self._query(SESSION_SETTINGS)
         self._begin()
@@ -109,13 +110,18 @@ class Database:
     def check_topics(self, only: str | None, tables: list[str]) -> tuple[dict[str, bytes], dict[str, str]]:
         """Returns the version of each topic that is covered, and the fault of each other one."""
         query = """SELECT topic, fault, version,
-                (SELECT min(t) FROM unnest(%s::text[]) t WHERE t::regclass <> ALL (tables))
+                (SELECT min(t) FROM unnest(%s::text[]) t WHERE to_regclass(t) IS NULL),
+                (SELECT min(t) FROM unnest(%s::text[]) t WHERE to_regclass(t) <> ALL (tables))
             FROM overlay_relay.topics() WHERE topic = coalesce(%s, topic)"""
         versions = {}
         faults = {only: "no table has its triggers: call overlay_add_triggers"} if only else {}
-        for topic, fault, version, lacking in self._query(query, [tables, only]):
-            if fault or lacking:
-                faults[topic] = fault or f"the table {lacking} lacks an enabled trigger: call overlay_add_triggers"
+        for topic, fault, version, unknown, lacking in self._query(query, [tables, tables, only]):
+            if fault:
+                faults[topic] = fault
+            elif unknown:
+                faults[topic] = f"the table {unknown} does not exist: correct the relay's arguments"
+            elif lacking:
+                faults[topic] = f"the table {lacking} lacks an enabled trigger: call overlay_add_triggers"
             else:
                 faults.pop(topic, None)
                 versions[topic] = version
@@ -245,7 +251,7 @@ def is_valid(url: str) -> bool:
 
 
 def fault_of(url: str) -> str | None:
-    """libpq's own errors could show a part of the password."""
+    """Returns what is wrong with a URL, or None. Unlike libpq's errors, the text never quotes the password."""
     if is_valid(url):
         return None
     address, _, query = url.rpartition("?")

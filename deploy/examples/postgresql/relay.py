@@ -24,7 +24,7 @@ from database import Changes, Database, SessionError, connect, fault_of, one_lin
 from health import Health, published
 
 # All times are in seconds.
-READ_INTERVAL = 0.05
+READ_INTERVAL = 0.02
 # Each check of the address and the catalogue leads to one heartbeat for each topic.
 CHECK_INTERVAL = 1
 # A check that is older than this gets no heartbeat, or a relay that lags would go on vouching.

@@ -36,7 +36,7 @@ END $$;
 -- The Unix time until which triggers write to the outbox. Unlike a row, a sequence shows its last value to old snapshots.
 CREATE SEQUENCE IF NOT EXISTS overlay_relay.lease;
 
--- One row. Each id is an upper bound for transactions.
+-- How far pruning has come, in a single row. Each xid8 stands for all transactions with a lower id.
 CREATE UNLOGGED TABLE IF NOT EXISTS overlay_relay.pruning (
     is_single boolean PRIMARY KEY DEFAULT true,
     pruned xid8 NOT NULL DEFAULT '0',   -- These have no rows in the outbox any more.
@@ -76,7 +76,8 @@ CREATE OR REPLACE VIEW overlay_relay.notifying_triggers AS
     FROM pg_proc
     JOIN pg_depend ON refclassid = 'pg_proc'::regclass AND refobjid = pg_proc.oid AND classid = 'pg_trigger'::regclass
     JOIN pg_trigger ON pg_trigger.oid = objid
-    WHERE proname = 'overlay_notify' AND tgname LIKE 'overlay.%';
+    JOIN pg_class ON pg_class.oid = tgrelid
+    WHERE proname = 'overlay_notify' AND tgname LIKE 'overlay.%' AND relpersistence <> 't';
 
 -- Checks a key's expression, and returns the columns that it reads.
 CREATE OR REPLACE FUNCTION overlay_relay.columns_of(target regclass, key text) RETURNS name[]
@@ -107,7 +108,7 @@ EXCEPTION WHEN OTHERS THEN
 END $$;
 
 -- The code of a table's trigger. Since it names single columns, it needs no planning, and unpacks no large value.
-CREATE OR REPLACE FUNCTION overlay_relay.trigger_body(source overlay_relay.sources) RETURNS text
+CREATE OR REPLACE FUNCTION overlay_relay.trigger_body(source overlay_relay.sources, target oid) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $function$
 DECLARE
     max_rows int := CASE WHEN source.clears THEN 0 ELSE 5000 END;
@@ -135,11 +136,17 @@ BEGIN
     BEGIN
         IF set_config(%1$L, (concat('0', current_setting(%1$L, true))::int + 1)::text, true)::int <= %2$s THEN
             BEGIN
-                -- The regclass makes open sessions plan this again when a column's type changes.
-                row_keys := CASE WHEN %3$L::regclass IS NOT NULL THEN array_remove(ARRAY[%4$s]::text[], NULL) END;
+                -- A regclass makes open sessions plan this again when a column's type changes. The name survives a dump
+                -- and restore, but needs USAGE of the schema. With an outdated oid, such a session fails here and clears.
+                IF has_schema_privilege(%6$L, 'USAGE') THEN
+                    row_keys := CASE WHEN %3$L::regclass IS NOT NULL THEN array_remove(ARRAY[%4$s]::text[], NULL) END;
+                ELSE
+                    row_keys := CASE WHEN %7$L::regclass IS NOT NULL THEN array_remove(ARRAY[%4$s]::text[], NULL) END;
+                END IF;
             EXCEPTION WHEN OTHERS THEN
                 RAISE WARNING 'emptying the caches of the topic %%, because a key of %% has failed: %%', %5$L, %3$L, SQLERRM
-                    USING HINT = 'If its column was renamed, call overlay_add_triggers with the new name.';
+                    USING HINT = 'If its column was renamed or dropped, call overlay_remove_triggers, and then '
+                        'overlay_add_triggers with all keys of the table, in one transaction.';
             END;
         END IF;
         INSERT INTO overlay_relay.outbox (topic, keys) SELECT %5$L, coalesce(row_keys, '{NULL}')
@@ -149,32 +156,44 @@ BEGIN
         END IF;
         RETURN NULL;
     END;
-END $body$, counter, max_rows, format('%I.%I', source.schema_name, source.table_name), keys, source.topic);
+END $body$, counter, max_rows, format('%I.%I', source.schema_name, source.table_name), keys, source.topic,
+        source.schema_name, target);
 END $function$;
 
--- Stores a source and creates its trigger's function, or with `is_removed` drops both. It acts for the table's owner, who
--- needs no rights in this schema. That is safe, because the function runs with the rights of whoever writes to the table.
+-- Stores a source and creates its trigger's function, or with `is_removed` deletes the source. It acts for the table's owner,
+-- who needs no rights in this schema. That is safe, because the function runs with the rights of whoever writes to the table.
 CREATE OR REPLACE FUNCTION overlay_relay.store(source overlay_relay.sources, is_removed boolean) RETURNS name
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     previous overlay_relay.sources;
-    body text := overlay_relay.trigger_body(source);
+    target record;
+    body text;
 BEGIN
-    DELETE FROM overlay_relay.sources
-    WHERE (topic, schema_name, table_name) = (source.topic, source.schema_name, source.table_name)
-    RETURNING * INTO previous;
-    source.owner_name := coalesce(
-        (SELECT tableowner FROM pg_tables WHERE (schemaname, tablename) = (source.schema_name, source.table_name)),
-        CASE WHEN is_removed THEN previous.owner_name END);
+    SELECT c.oid, relpersistence, pg_get_userbyid(relowner) AS owner_name INTO target
+    FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
+    WHERE (nspname, relname) = (source.schema_name, source.table_name) AND relkind IN ('r', 'p');
+    -- Any role may create such a table. Once it is gone, no relay would vouch for the topic.
+    IF target.relpersistence = 't' THEN
+        RAISE 'the temporary table % cannot have triggers for a topic', source.table_name;
+    END IF;
+    SELECT * INTO previous FROM overlay_relay.sources
+    WHERE (topic, schema_name, table_name) = (source.topic, source.schema_name, source.table_name);
+    source.owner_name := coalesce(target.owner_name, CASE WHEN is_removed THEN previous.owner_name END);
+    body := overlay_relay.trigger_body(source, target.oid);
+    -- The function is named after a hash of its code, so no call can change the code that an existing trigger runs.
+    source.function_name := 'record_' || left(encode(sha256(convert_to(body, 'UTF8')), 'hex'), 32);
+
+    -- A repeated call changes nothing here, so a job may make it through a SECURITY DEFINER procedure of the owner.
+    IF NOT is_removed AND source = previous AND to_regproc('overlay_relay.' || source.function_name) IS NOT NULL THEN
+        RETURN source.function_name;
+    END IF;
+    -- In this function, current_user is the role that has loaded this file. Only session_user tells who calls.
     IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname IN (source.owner_name, current_user) AND pg_has_role(session_user, oid, 'MEMBER')) THEN
-        RAISE insufficient_privilege USING MESSAGE = format('must be owner of table %I', source.table_name);
+        RAISE insufficient_privilege USING
+            MESSAGE = format('must be logged in as the owner of table %I, or as a member of that role', source.table_name);
     END IF;
 
-    -- Other code gets another name. So nobody can change what the trigger of somebody else's table runs.
-    source.function_name := 'record_' || left(encode(sha256(convert_to(body, 'UTF8')), 'hex'), 32);
-    IF previous.function_name <> source.function_name OR is_removed THEN
-        EXECUTE format('DROP FUNCTION IF EXISTS overlay_relay.%I CASCADE', previous.function_name);
-    END IF;
+    DELETE FROM overlay_relay.sources WHERE (topic, schema_name, table_name) = (source.topic, source.schema_name, source.table_name);
     IF NOT is_removed THEN
         EXECUTE format(
             'CREATE OR REPLACE FUNCTION overlay_relay.%I() RETURNS trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS %L',
@@ -183,6 +202,19 @@ BEGIN
         INSERT INTO overlay_relay.sources VALUES (source.*);
     END IF;
     RETURN source.function_name;
+END $$;
+
+-- Drops a trigger's function, with the triggers that still run it, unless a source has it.
+CREATE OR REPLACE FUNCTION overlay_relay.drop_unused(candidate name) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
+BEGIN
+    -- A snapshot that precedes a source lacks its function too, so look for both in one query.
+    IF candidate ^@ 'record_' AND EXISTS (
+        SELECT FROM pg_proc WHERE (pronamespace, proname) = ('overlay_relay'::regnamespace, candidate)
+            AND NOT EXISTS (SELECT FROM overlay_relay.sources WHERE function_name = candidate))
+    THEN
+        EXECUTE format('DROP FUNCTION overlay_relay.%I CASCADE', candidate);
+    END IF;
 END $$;
 
 -- Beside the procedure of version 0.12, each call would be ambiguous.
@@ -202,7 +234,7 @@ DECLARE
     trigger_name text := 'overlay.' || topic || '.rows';
     parts oid[] := ARRAY(SELECT id FROM overlay_relay.tree(target));
     source overlay_relay.sources;
-    added jsonb;
+    previous_function name;
     found_row record;
 BEGIN
     -- The trigger is named after the topic, and a name has at most 63 bytes.
@@ -216,7 +248,12 @@ BEGIN
         RAISE 'triggers cannot see all changes of %, which is no ordinary table', found_row.oid
             USING HINT = 'Foreign and temporary tables cannot be covered. For a view, add triggers to the tables that it reads.';
     END LOOP;
-    EXECUTE format('LOCK %s IN SHARE ROW EXCLUSIVE MODE', target);
+    -- Dropping a trigger needs the stronger lock. Taking it later would deadlock with a transaction that reads and then writes.
+    IF EXISTS (SELECT FROM overlay_relay.notifying_triggers AS t WHERE t.topic = topic AND tgrelid = ANY (parts)) THEN
+        EXECUTE format('LOCK %s IN ACCESS EXCLUSIVE MODE', target);
+    ELSE
+        EXECUTE format('LOCK %s IN SHARE ROW EXCLUSIVE MODE', target);
+    END IF;
     FOR found_row IN
         SELECT c.oid::regclass FROM overlay_relay.sources AS s
         JOIN pg_namespace AS n ON nspname = s.schema_name JOIN pg_class AS c ON (relnamespace, relname) = (n.oid, s.table_name)
@@ -226,24 +263,20 @@ BEGIN
     END LOOP;
 
     -- Add the keys to those of earlier calls.
-    SELECT topic, nspname, relname, NULL, coalesce(s.keys, '{}'), clear IS TRUE OR s.clears IS TRUE INTO source
+    SELECT topic, nspname, relname, NULL, coalesce(s.keys, '{}'), clear IS TRUE OR s.clears IS TRUE, s.function_name INTO source
     FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
     LEFT JOIN overlay_relay.sources AS s ON (s.topic, s.schema_name, s.table_name) = (topic, nspname, relname)
     WHERE c.oid = target;
+    previous_function := source.function_name;
     FOR found_row IN SELECT * FROM overlay_relay.notifying_triggers AS t WHERE t.topic = topic AND tgrelid = ANY (parts) LOOP
         IF found_row.key_column <> '' THEN
             source.keys := source.keys || jsonb_build_object(quote_ident(found_row.key_column), ARRAY[found_row.key_column]);
         END IF;
         EXECUTE format('DROP TRIGGER %I ON %s', found_row.tgname, found_row.tgrelid::regclass);
     END LOOP;
-    SELECT coalesce(jsonb_object_agg(key, overlay_relay.columns_of(target, key)), '{}') INTO added
-    FROM unnest(keys || quote_ident(key_column)) AS key WHERE NOT source.keys ? key;
-    -- Each new key replaces one whose column was renamed or dropped. While such a key is left, each change clears.
-    source.keys := source.keys - ARRAY(
-        SELECT key FROM jsonb_each(source.keys)
-        WHERE NOT value <@ (SELECT jsonb_agg(attname) FROM pg_attribute WHERE attrelid = target)
-        LIMIT (SELECT count(*) FROM jsonb_object_keys(added)));
-    source.keys := source.keys || added;
+    source.keys := source.keys || (
+        SELECT coalesce(jsonb_object_agg(key, overlay_relay.columns_of(target, key)), '{}')
+        FROM unnest(keys || quote_ident(key_column)) AS key WHERE NOT source.keys ? key);
     FOR found_row IN SELECT overlay_relay.virtual_columns(target, source.keys) AS name LOOP
         RAISE 'triggers cannot read the virtual column %: pass its expression in keys, or make it STORED', found_row.name;
     END LOOP;
@@ -259,6 +292,8 @@ BEGIN
     FOR found_row IN SELECT unnest(parts)::regclass AS part LOOP
         EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', found_row.part, trigger_name);
     END LOOP;
+    -- No trigger of this table runs it any more, so dropping it needs no stronger lock.
+    PERFORM overlay_relay.drop_unused(previous_function);
 END $$;
 
 -- Removes a table from a topic, with its triggers and all its keys. The table may have been renamed or dropped.
@@ -266,6 +301,7 @@ CREATE OR REPLACE PROCEDURE overlay_remove_triggers(topic text, target text) LAN
 #variable_conflict use_variable
 DECLARE
     source overlay_relay.sources;
+    parent regclass;
 BEGIN
     SELECT * INTO source FROM overlay_relay.sources AS s
     WHERE s.topic = topic AND (
@@ -275,7 +311,18 @@ BEGIN
     IF NOT FOUND THEN
         RAISE 'the topic % has no table %: see overlay_relay.sources', topic, target;
     END IF;
+    -- Queries lock a parent before its partitions, and DROP would lock it after them. The role that has loaded this file
+    -- may lack the rights for LOCK.
+    FOR parent IN
+        SELECT tgrelid FROM pg_trigger JOIN pg_class AS c ON c.oid = tgrelid
+        WHERE tgfoid = to_regproc(format('overlay_relay.%I', source.function_name)) AND tgparentid = 0
+            AND pg_has_role(relowner, 'USAGE') AND has_schema_privilege(relnamespace, 'USAGE')
+        ORDER BY EXISTS (SELECT FROM pg_inherits WHERE inhrelid = tgrelid)
+    LOOP
+        EXECUTE format('LOCK %s IN ACCESS EXCLUSIVE MODE', parent);
+    END LOOP;
     PERFORM overlay_relay.store(source, is_removed => true);
+    PERFORM overlay_relay.drop_unused(source.function_name);
 END $$;
 
 -- Since PostgreSQL 18, a generated column is virtual by default, and a trigger sees NULL in its place.
@@ -393,9 +440,31 @@ END $$;
 
 ---- Permissions: every role may add to the outbox, but only relays may read it.
 
+-- The first load takes back what ALTER DEFAULT PRIVILEGES has granted. Later ones, which find the grant of INSERT below, keep
+-- what was granted on purpose.
+DO $$
+DECLARE
+    granted record;
+BEGIN
+    IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = 'overlay_relay.outbox'::regclass AND attacl IS NOT NULL) THEN
+        RETURN;
+    END IF;
+    FOR granted IN
+        SELECT DISTINCT object, CASE WHEN grantee = 0 THEN 'PUBLIC' ELSE grantee::regrole::text END AS role_name
+        FROM (
+            SELECT 'SCHEMA overlay_relay', oid, nspowner, nspacl FROM pg_namespace
+            UNION ALL SELECT 'TABLE ' || oid::regclass, relnamespace, relowner, relacl FROM pg_class
+            UNION ALL SELECT 'ROUTINE ' || oid::regprocedure, pronamespace, proowner, proacl FROM pg_proc
+        ) AS objects (object, schema_id, owner_id, acl), aclexplode(acl)
+        WHERE schema_id = 'overlay_relay'::regnamespace AND pg_get_userbyid(owner_id) = current_user AND grantee <> owner_id
+    LOOP
+        EXECUTE format('REVOKE ALL ON %s FROM %s CASCADE', granted.object, granted.role_name);
+    END LOOP;
+END $$;
+
 GRANT USAGE ON SCHEMA overlay_relay TO PUBLIC;
 GRANT INSERT (topic, keys) ON overlay_relay.outbox TO PUBLIC;
 GRANT SELECT ON overlay_relay.lease, overlay_relay.sources, overlay_relay.notifying_triggers TO PUBLIC;
 GRANT EXECUTE ON ROUTINE overlay_add_triggers, overlay_remove_triggers, overlay_relay.tree, overlay_relay.columns_of,
-    overlay_relay.virtual_columns, overlay_relay.store TO PUBLIC;
+    overlay_relay.virtual_columns, overlay_relay.store, overlay_relay.drop_unused TO PUBLIC;
 REVOKE EXECUTE ON FUNCTION overlay_relay.topics, overlay_relay.read, overlay_relay.renew FROM PUBLIC;

@@ -24,8 +24,8 @@ WRITERS = 32
 WRITING_SECONDS = 6
 REPLICAS = 8
 COMMITS = 60 * ROUNDS
-# The relay reads every 50 ms. The pauses spread the commits evenly over that interval.
-PAUSES = [0.1 + 0.05 * number / COMMITS for number in range(COMMITS)]
+# The relay waits 20 ms after each read. These pauses spread the commits evenly over that interval.
+PAUSES = [0.1 + 0.02 * number / COMMITS for number in range(COMMITS)]
 REPLICA = """
 import time
 from rustyonions_overlay import Client
@@ -65,12 +65,14 @@ def compare(postgres, rows, measure):
     for table in ["plain", "covered"]:
         postgres.psql(f"CREATE TABLE {table} AS {rows}; ALTER TABLE {table} ADD PRIMARY KEY (id)")
     postgres.psql("CALL overlay_add_triggers('covered', 'covered', 'id')")
+    began = postgres.psql("SELECT pg_current_xact_id()")
     results = {"plain": [], "covered": []}
     for number in range(ROUNDS):
         for table in sorted(results, reverse=number % 2):
             postgres.psql(f"VACUUM {table}")
             results[table].append(measure(table))
-    assert postgres.psql("SELECT EXISTS (TABLE overlay_relay.outbox)") == "t", "the trigger has recorded nothing"
+    recorded = f"SELECT FROM overlay_relay.outbox WHERE xid > '{began}' AND keys[1] IS NOT NULL"
+    assert postgres.psql(f"SELECT EXISTS ({recorded})") == "t", "the trigger has recorded no key"
     postgres.psql("CALL overlay_remove_triggers('covered', 'covered'); DROP TABLE plain, covered")
     ratios = [covered / plain for plain, covered in zip(*results.values(), strict=True)]
     medians = [f"{statistics.median(each):,.0f}" for each in results.values()]

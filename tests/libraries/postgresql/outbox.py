@@ -7,12 +7,14 @@ import contextlib
 import http.client
 import sys
 import uuid
+from pathlib import Path
 
 import psycopg
 from mesh import DEADLINE, free_port, until
 from servers import EXAMPLE, Postgres, url_of
 
 CLEAR = "clear"
+PREVIOUS = Path(__file__).parent / "0.12.0"
 ROLES = """CREATE ROLE installer LOGIN; CREATE ROLE owner LOGIN; CREATE ROLE writer LOGIN; CREATE ROLE relay LOGIN;
     CREATE ROLE stranger LOGIN; GRANT CREATE ON DATABASE postgres TO installer;
     REVOKE CREATE ON SCHEMA public FROM PUBLIC; GRANT CREATE ON SCHEMA public TO installer, owner;

@@ -83,14 +83,14 @@ class Postgres:
         return done.stdout.strip()
 
 
-def start_pgbouncer(world, postgres, mode="transaction", size=1):
+def start_pgbouncer(world, postgres, mode="transaction", size=1, max_clients=100):
     """Returns the port of a pooler, whose clients share `size` connections to the server."""
     port = free_port()
     folder = folder_of_user(world)
     (folder / "pgbouncer.ini").write_text(
         f"[databases]\npostgres = host=127.0.0.1 port={postgres.port} user=postgres\n"
         f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n"
-        f"auth_type = any\npool_mode = {mode}\ndefault_pool_size = {size}\n"
+        f"auth_type = any\npool_mode = {mode}\ndefault_pool_size = {size}\nmax_client_conn = {max_clients}\n"
     )
     program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
     process = Process([*AS_USER, program, folder / "pgbouncer.ini"], world.log("pgbouncer"), cwd="/")

@@ -4,7 +4,7 @@ import re
 
 import psycopg
 import pytest
-from outbox import CLEAR, Outbox, Topic
+from outbox import CLEAR, GRANT, ITEMS, Outbox, Topic
 from servers import EXAMPLE
 
 PARTITIONS = """CREATE TABLE items (id int, day int) PARTITION BY LIST (day);
@@ -101,10 +101,17 @@ def test_renamed_key_columns(world, sidecar, name):
     assert topic.after(insert, writer) == {"ann", "bob"}
     topic.after("ALTER TABLE transfers RENAME payer TO sender; ALTER TABLE transfers RENAME payee TO recipient")
     assert topic.after(insert, writer) == CLEAR
-    topic.after("CALL overlay_add_triggers('TOPIC', 'transfers', 'sender')")
-    assert topic.after(insert, writer) == CLEAR
+    hints = []
+    writer.add_notice_handler(lambda notice: hints.append(notice.message_hint))
+    # Nothing tells whether a new key stands for a renamed one, so it replaces none.
+    topic.after("ALTER TABLE transfers ADD broker text; CALL overlay_add_triggers('TOPIC', 'transfers', 'broker')")
     topic.after("CALL overlay_add_triggers('TOPIC', 'transfers', 'recipient')")
+    assert topic.after(insert, writer) == CLEAR
+    assert "overlay_remove_triggers" in hints[0]
+    topic.after("""BEGIN; CALL overlay_remove_triggers('TOPIC', 'transfers');
+        CALL overlay_add_triggers('TOPIC', 'transfers', keys => '{sender, recipient, broker}'); COMMIT""")
     assert topic.after(insert, writer) == {"ann", "bob"}
+    assert "WARNING" not in db.relay.log()
 
 
 def test_what_cannot_be_covered_is_refused(world, sidecar, name):
@@ -157,6 +164,18 @@ def test_no_relay_vouches_for_a_table_that_is_no_longer_covered(world, sidecar, 
     assert topic.after("INSERT INTO items VALUES (1)") == {"1"}
 
 
+def test_no_relay_vouches_for_a_key_that_has_become_virtual(world, sidecar, name):
+    db = Outbox(world, sidecar, name)
+    if int(db.sql("SHOW server_version_num")) < 180000:
+        pytest.skip("only PostgreSQL 18 and newer have virtual columns")
+    topic = db.serve()
+    replace = "ALTER TABLE items DROP id, ADD id int GENERATED ALWAYS AS (n)"
+    db.sql(f"{replace} VIRTUAL")
+    db.until_refused("a key of the table public.items reads a virtual column")
+    assert topic.after(f"{replace} STORED") == CLEAR
+    assert topic.after("INSERT INTO items (n) VALUES (1)") == {"1"}
+
+
 def test_removing_triggers(world, sidecar, name):
     db = Outbox(world, sidecar, name, f"{PARTITIONS}; {TRANSFERS}; CREATE TABLE plans ()")
     db.sql("CALL overlay_add_triggers('TOPIC', 'plans', clear => true)")
@@ -183,6 +202,9 @@ def test_a_role_without_rights_learns_no_key(world, sidecar, name):
     heard = [notification.payload for notification in stranger.notifies(timeout=0)]
     assert heard
     assert "123456789" not in str(heard)
+    db.sql("SELECT overlay_relay.drop_unused(function_name) FROM overlay_relay.sources", stranger)
+    db.sql("SELECT overlay_relay.drop_unused('renew')", stranger)
+    assert topic.after("INSERT INTO items VALUES (1)", "writer") == {"1"}
     for statement in [
         "TABLE overlay_relay.outbox",
         "DELETE FROM overlay_relay.outbox",
@@ -192,11 +214,78 @@ def test_a_role_without_rights_learns_no_key(world, sidecar, name):
         "SELECT setval('overlay_relay.lease', 1)",
         "CALL overlay_add_triggers('TOPIC', 'items', 'n')",
         "CALL overlay_remove_triggers('TOPIC', 'items')",
-        "SELECT overlay_relay.store(sources, false) FROM overlay_relay.sources",
+        "SELECT overlay_relay.store(sources, true) FROM overlay_relay.sources",
+        "SELECT overlay_relay.store(('TOPIC', 'public', 'items', 'owner', '{}', true, ''), false)",
     ]:
         for role in ["stranger", "writer"]:
             with pytest.raises(psycopg.errors.InsufficientPrivilege):
                 db.sql(statement, role)
+
+
+@pytest.mark.parametrize("grantee", ["stranger", "PUBLIC"])
+def test_default_privileges_give_no_rights(world, sidecar, name, grantee):
+    db = Outbox(world, sidecar, name, "CREATE TABLE items (id int)")
+    script = (EXAMPLE / "trigger.sql").read_text()
+    for kind in ["SCHEMAS", "TABLES", "SEQUENCES", "FUNCTIONS"]:
+        db.sql(f"ALTER DEFAULT PRIVILEGES GRANT ALL ON {kind} TO {grantee}", "installer")
+    db.sql(f"DROP SCHEMA overlay_relay CASCADE; {script}", "installer")
+    for statement in [
+        "TABLE overlay_relay.outbox",
+        "DELETE FROM overlay_relay.outbox",
+        "DELETE FROM overlay_relay.sources",
+        "DELETE FROM overlay_relay.pruning",
+        "SELECT overlay_relay.read('1:1:', '{TOPIC}')",
+        "SELECT setval('overlay_relay.lease', 1)",
+        "CREATE TABLE overlay_relay.theirs ()",
+    ]:
+        with pytest.raises(psycopg.errors.InsufficientPrivilege):
+            db.sql(statement, "stranger")
+    # Loading the file again keeps what was granted on purpose.
+    db.sql(f"{GRANT}; GRANT SELECT ON overlay_relay.outbox TO stranger; {script}", "installer")
+    db.sql("CALL overlay_add_triggers('TOPIC', 'items', 'id')")
+    assert db.serve().after("INSERT INTO items VALUES (1)", "writer") == {"1"}
+    assert db.sql("SELECT count(*) FROM overlay_relay.outbox", "stranger") > 0
+
+
+def test_a_temporary_table_stops_no_topic(world, sidecar, name):
+    db = Outbox(world, sidecar, name)
+    topic = db.serve()
+    stranger = db.connect("stranger")
+    stranger.execute("CREATE TEMPORARY TABLE scratch ()")
+    source = "('TOPIC', pg_my_temp_schema()::regnamespace::name, 'scratch', 'stranger', '{}', true, '')"
+    with pytest.raises(psycopg.Error, match="temporary"):
+        db.sql(f"SELECT overlay_relay.store({source}, false)", stranger)
+    like_0_12 = """CREATE FUNCTION pg_temp.overlay_notify() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN END';
+        CREATE TRIGGER "overlay.TOPIC.rows" AFTER INSERT ON scratch EXECUTE FUNCTION pg_temp.overlay_notify()"""
+    db.sql(like_0_12, stranger)
+    assert db.sql("SELECT count(fault) FROM overlay_relay.topics()", "relay") == 0
+    assert topic.after("INSERT INTO items VALUES (1)") == {"1"}
+
+
+def test_a_writer_that_sees_only_a_view(world, sidecar, name):
+    db = Outbox(world, sidecar, name)
+    db.postgres.psql("CREATE SCHEMA hidden AUTHORIZATION owner")
+    db.sql("""CREATE TABLE hidden.goods (id int); CALL overlay_add_triggers('TOPIC', 'hidden.goods', 'id');
+        CREATE VIEW shown AS TABLE hidden.goods""")
+    topic = db.serve()
+    writer = db.connect()
+    assert db.sql("SELECT has_schema_privilege('hidden', 'USAGE')", writer) is False
+    assert topic.after("INSERT INTO shown VALUES (1)", writer) == {"1"}
+    topic.after("DROP VIEW shown; ALTER TABLE hidden.goods ALTER id TYPE text; CREATE VIEW shown AS TABLE hidden.goods")
+    assert topic.after("INSERT INTO shown VALUES ('two')", writer) == {"two"}
+
+
+def test_a_job_repeats_a_call_through_a_procedure_of_the_owner(world, sidecar, name):
+    wrapper = """CREATE PROCEDURE add_child(key name) LANGUAGE plpgsql SECURITY DEFINER AS $$ BEGIN
+        CREATE TABLE IF NOT EXISTS child () INHERITS (items);
+        CALL overlay_add_triggers('TOPIC', 'items', key); END $$"""
+    db = Outbox(world, sidecar, name, f"{ITEMS}; {wrapper}")
+    topic = db.serve()
+    db.sql("CALL add_child('id')", "stranger")
+    topic.settle()
+    assert topic.after("INSERT INTO child VALUES (1)", "writer") == {"1"}
+    with pytest.raises(psycopg.errors.InsufficientPrivilege, match="logged in"):
+        db.sql("CALL add_child('n')", "stranger")
 
 
 def test_any_owner_adds_triggers_whose_keys_have_the_rights_of_the_writer(world, sidecar, name):

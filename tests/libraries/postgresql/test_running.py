@@ -9,10 +9,18 @@ import psycopg
 import pytest
 from mesh import DEADLINE, free_port, until
 from outbox import CLEAR, GRANT, ITEMS, Outbox, Topic, get, until_logged
-from servers import EXAMPLE, Address, Postgres, url_of
+from servers import EXAMPLE, Address, Postgres, start_pgbouncer, url_of
 
 FEW_SLOTS = "max_connections=10"
 TWO_TOPICS = f"{ITEMS}; CREATE TABLE plans (id int); CALL overlay_add_triggers('TOPIC.plans', 'plans', 'id')"
+# As sitecustomize.py, this makes the name database.test resolve to the address in the file beside it.
+RESOLVER = """
+import pathlib, socket
+resolve = socket.getaddrinfo
+address = pathlib.Path(__file__).with_name("address")
+socket.getaddrinfo = lambda host, *rest, **options: resolve(
+    address.read_text() if host == "database.test" else host, *rest, **options)
+"""
 
 
 def fill(world, postgres):
@@ -79,6 +87,34 @@ def test_a_full_server_among_several_hosts_proves_nothing(world, sidecar, name):
     db.until_refused("there may have been a failover")
 
 
+def test_a_full_pooler_proves_nothing(world, sidecar, name):
+    """It passes a request to cancel on to the session's server, even if new sessions would go to another."""
+    db = Outbox(world, sidecar, name)
+    url = url_of(start_pgbouncer(world, db.postgres, "session", size=2, max_clients=2))
+    db.serve(url=url)
+
+    def take_last_slot():
+        with contextlib.suppress(psycopg.OperationalError):
+            return world.stack.enter_context(contextlib.closing(psycopg.connect(url)))
+
+    until(take_last_slot)
+    db.until_refused("there may have been a failover")
+
+
+def test_a_name_that_moves_to_a_server_which_is_not_up_yet(world, sidecar, name, tmp_path):
+    """A request to cancel still reaches the old server, since it goes to the old address."""
+    db = Outbox(world, sidecar, name)
+    (tmp_path / "sitecustomize.py").write_text(RESOLVER)
+    (tmp_path / "address").write_text("127.0.0.1")
+    db.serve(url=db.url().replace("127.0.0.1", "database.test"), environment=[f"PYTHONPATH={tmp_path}"])
+    with socket.socket() as not_listening:
+        not_listening.bind(("127.0.0.2", db.postgres.port))
+        (tmp_path / "next").write_text("127.0.0.2")
+        (tmp_path / "next").replace(tmp_path / "address")
+        db.until_refused("there may have been a failover")
+        db.relay.end()
+
+
 def test_timeouts_and_defaults_of_the_role_cost_no_entries(world, sidecar, name):
     db = Outbox(world, sidecar, name)
     db.postgres.psql("""ALTER ROLE relay SET idle_session_timeout = '900ms'; ALTER ROLE relay SET search_path = '';
@@ -143,6 +179,15 @@ def test_each_missing_step_is_named(world, sidecar, name):
     db.until_refused("the table plans lacks")
     assert db.topic.bodies() == []
     assert db.topic.after("CALL overlay_add_triggers('TOPIC', 'plans', clear => true)") == CLEAR
+
+
+@pytest.mark.parametrize("table", ["pubilc.items", "itmes"])
+def test_a_misspelt_table_is_named(world, sidecar, name, table):
+    db = Outbox(world, sidecar, name)
+    db.start_relay(name, "items", table)
+    until_logged(db.relay, "not vouching")
+    assert f"the table {table} does not exist" in db.relay.log()
+    assert db.topic.bodies() == []
 
 
 def test_a_named_topic_is_the_only_one(world, sidecar, name):

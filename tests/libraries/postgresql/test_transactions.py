@@ -5,9 +5,10 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
+import pytest
 from mesh import until
-from outbox import CLEAR, ITEMS, Outbox
-from servers import BIN
+from outbox import CLEAR, ITEMS, PREVIOUS, Outbox
+from servers import BIN, EXAMPLE
 
 WRITERS = 6
 TRANSACTIONS = 100
@@ -60,6 +61,27 @@ def test_writers_take_no_lock_that_makes_them_commit_in_turn(world, sidecar, nam
         until(lambda: db.sql("SELECT count(*) FROM items") == 32)
 
     assert topic.after(commit_together) == {str(number) for number in range(32)}
+
+
+@pytest.mark.parametrize("change", ["another key", "an upgrade", "a removal"])
+def test_a_change_of_triggers_lets_a_transaction_that_has_read_write(world, sidecar, name, change):
+    tables = """CREATE TABLE items (id int, n int) PARTITION BY LIST (n);
+        CREATE TABLE one PARTITION OF items FOR VALUES IN (1); CREATE TABLE two PARTITION OF items FOR VALUES IN (2);
+        CREATE TABLE three PARTITION OF items FOR VALUES IN (3); CALL overlay_add_triggers('TOPIC', 'items', 'id')"""
+    db = Outbox(world, sidecar, name, tables, example=PREVIOUS if change == "an upgrade" else EXAMPLE)
+    db.sql((EXAMPLE / "trigger.sql").read_text(), "installer")
+    call = "overlay_add_triggers('TOPIC', 'items', 'n')"
+    if change == "a removal":
+        call = "overlay_remove_triggers('TOPIC', 'items')"
+    with ThreadPoolExecutor(1) as pool, psycopg.connect(db.url("writer")) as application:
+        application.execute("SELECT FROM items WHERE n = 2")
+        migration = pool.submit(db.sql, f"CALL {call}")
+        until(lambda: migration.done() or db.sql("SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)"))
+        assert migration.done() == (change == "another key"), "only a call that drops a trigger waits for readers"
+        application.execute("INSERT INTO items VALUES (1, 1), (3, 3)")
+    migration.result()
+    functions = db.sql("SELECT count(*) FROM pg_proc WHERE prosrc LIKE '%TOPIC%'")
+    assert functions == (0 if change == "a removal" else 1)
 
 
 def test_beyond_5000_rows_a_transaction_records_one_clear(world, sidecar, name):
@@ -148,7 +170,11 @@ def test_a_restored_dump(world, sidecar, name, tmp_path):
     subprocess.run([BIN / "pg_dump", "--format=custom", "--file", tmp_path / "dump", db.postgres.url], check=True)
     restore = [BIN / "pg_restore", "--clean", "--dbname", db.postgres.url, tmp_path / "dump"]
     assert topic.after(lambda: subprocess.run(restore, check=True)) == CLEAR
-    assert topic.after("INSERT INTO items VALUES (2)", "writer") == {"2"}
+    writer = db.connect()
+    assert topic.after("INSERT INTO items VALUES (2)", writer) == {"2"}
+    # The restored table has another oid than the one in its trigger's code.
+    topic.after("ALTER TABLE items ALTER id TYPE bigint")
+    assert topic.after("INSERT INTO items VALUES (3)", writer) == {"3"}
 
 
 def test_rows_that_logical_replication_applies(world, sidecar, name):

@@ -1,12 +1,10 @@
-"""The steps of upgrade.md, from the relay of 0.12 and back. Relays of both versions run all the time."""
+"""The steps of charts/overlay-operator/docs/upgrade.md, from the relay of 0.12 and back."""
 
-from pathlib import Path
-
+import pytest
 from mesh import until
-from outbox import CLEAR, GRANT, Outbox, until_logged
+from outbox import CLEAR, GRANT, PREVIOUS, Outbox, until_logged
 from servers import EXAMPLE
 
-PREVIOUS = Path(__file__).parent / "0.12.0"
 TABLES = """CREATE TABLE items ("é id" int, n int) PARTITION BY LIST (n); CREATE TABLE rest PARTITION OF items DEFAULT;
     CREATE TABLE plans (id int)"""
 ADD_ITEMS = "CALL overlay_add_triggers('TOPIC', 'items', 'é id')"
@@ -14,7 +12,8 @@ ADD_PLANS = "CALL overlay_add_triggers('TOPIC', 'plans', 'id')"
 REMOVE = "DROP SCHEMA overlay_relay CASCADE; DROP PROCEDURE overlay_add_triggers, overlay_remove_triggers"
 
 
-def test_an_upgrade_and_the_way_back(world, sidecar, name):
+@pytest.mark.parametrize("last_step", [4, 5])
+def test_an_upgrade_and_the_way_back(world, sidecar, name, last_step):
     db = Outbox(world, sidecar, name, f"{TABLES}; {ADD_ITEMS}; {ADD_PLANS}", example=PREVIOUS)
     old = db.start_relay(name, "items", "plans", example=PREVIOUS)
     until_logged(old, "INFO vouching")
@@ -39,11 +38,21 @@ def test_an_upgrade_and_the_way_back(world, sidecar, name):
     assert db.sql("SELECT count(*) FROM overlay_relay.notifying_triggers") == 0
     assert old.log().count("INFO vouching") == 1
 
+    if last_step == 5:
+        old.end()
+        db.sql("DROP FUNCTION overlay_notify, overlay_tables, overlay_check_triggers", "installer")
+        assert db.topic.after("INSERT INTO plans VALUES (6)") == {"6"}
+        # The way back begins here.
+        old = db.start_relay(name, "items", "plans", example=PREVIOUS)
+        until_logged(old, "overlay_check_triggers")
+        db.relay = new
+
+    vouched = old.log().count("INFO vouching")
     db.sql(f"{REMOVE}; {(PREVIOUS / 'trigger.sql').read_text()}", "installer")
     db.until_refused("load trigger.sql")
     assert db.sql("SELECT count(*) FROM pg_trigger") == 0
     db.sql(f"{ADD_ITEMS}; {ADD_PLANS}")
-    until_logged(old, "INFO vouching", 2)
+    until_logged(old, "INFO vouching", vouched + 1)
     db.sql("INSERT INTO items VALUES (5)")
     until(lambda: ["5"] in db.topic.bodies())
     assert new.log().count("INFO vouching") == 1

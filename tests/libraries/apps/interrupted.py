@@ -1,12 +1,14 @@
 """Raises at each call within a request, as a signal handler can, and in each wait. The argument is a topic and key."""
 
+import asyncio
 import itertools
 import logging
 import signal
 import socket
 import sys
+import time
 
-from rustyonions_overlay import Client
+from rustyonions_overlay import AsyncClient, Client
 
 
 class TimeLimit(Exception):
@@ -34,8 +36,9 @@ def interrupt(action, step, error):
     return False
 
 
-def interrupt_wait(action, kind):
+def interrupt_wait(action, kind, delay=0):
     def give_up(*_):
+        time.sleep(delay)
         raise kind("timed out")
 
     signal.signal(signal.SIGALRM, give_up)
@@ -53,14 +56,53 @@ logging.getLogger("rustyonions_overlay").addHandler(logging.NullHandler())
 client = Client()
 client.set(name, "small")
 client.set(large, bytes(70_000))
-subscription = client.subscribe(name)
 
 
-def receive():
-    for event in subscription:
-        if event.data == "last":
+class Subscriber:
+    """Keeps one subscription through all interruptions, and notes the numbers that it gets."""
+
+    def __init__(self, topic: str, runner: asyncio.Runner | None) -> None:
+        self._topic = topic
+        self._runner = runner
+        self._subscription = runner.run(AsyncClient().subscribe(topic)) if runner else client.subscribe(topic)
+        self._sent = 0
+        self._received: list[int] = []
+
+    def send(self) -> None:
+        for _ in range(2):
+            client.publish(self._topic, self._sent)
+            self._sent += 1
+
+    def receive(self) -> None:
+        if self._runner:
+            self._runner.run(self._receive_async())
             return
+        for event in self._subscription:
+            if self._is_last(event.data):
+                return
 
+    async def _receive_async(self) -> None:
+        async for event in self._subscription:
+            if self._is_last(event.data):
+                return
+
+    def _is_last(self, number: int) -> bool:
+        assert number == len(self._received), f"message {len(self._received)} is lost, or {number} is repeated"
+        self._received.append(number)
+        return len(self._received) == self._sent
+
+    def interrupt_each_step(self, kind: type[BaseException]) -> None:
+        for step in itertools.count():
+            self.send()
+            if not interrupt(self.receive, step, kind("timed out")):
+                break
+            # The next interruption finds a connection that works.
+            self.send()
+            self.receive()
+        assert step > 20
+
+
+subscriber = Subscriber(name, None)
 
 for kind in [KeyboardInterrupt, SystemExit, TimeLimit, TimeoutError]:
     for action in [lambda: client.get(name, timeout=30), lambda: client.list(large, timeout=30)]:
@@ -69,15 +111,18 @@ for kind in [KeyboardInterrupt, SystemExit, TimeLimit, TimeoutError]:
             if not interrupt(action, step, kind("timed out")):
                 break
         assert step > 50
-    for step in itertools.count():
-        client.publish(name, "last")
-        if not interrupt(receive, step, kind("timed out")):
-            break
-        subscription.close()
-        subscription = client.subscribe(name)
-    assert step > 20
+    subscriber.interrupt_each_step(kind)
 
-    interrupt_wait(receive, kind)
+    interrupt_wait(subscriber.receive, kind)
+    subscriber.send()
+    subscriber.receive()
     with socket.create_server(("127.0.0.1", 0)) as silent:
         unanswered = Client(f"http://127.0.0.1:{silent.getsockname()[1]}")
         interrupt_wait(lambda unanswered=unanswered: unanswered.get(name, timeout=30), kind)
+        # The handler raises when the socket's own timeout is due, too.
+        interrupt_wait(lambda unanswered=unanswered: unanswered.get(name, timeout=1), kind, delay=1)
+
+# The other two kinds end an event loop.
+for kind in [TimeLimit, TimeoutError]:
+    with asyncio.Runner() as runner:
+        Subscriber(f"{name}.{kind.__name__}", runner).interrupt_each_step(kind)

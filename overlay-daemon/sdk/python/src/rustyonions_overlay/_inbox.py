@@ -108,14 +108,9 @@ class Inbox:
 
     def _add(self, data: bytes) -> None:
         """Takes what a read has returned."""
-        try:
-            self._feed(data)
-            # The lines that came before an error still count.
-            self._take_body()
-        except BaseException:
-            # The application may read on after its signal handler has raised, and some of the data is lost.
-            self.end = ConnectionError("a read was interrupted")
-            raise
+        self._feed(data)
+        # The lines that came before an error still count.
+        self._take_body()
 
     def _feed(self, data: bytes) -> None:
         # The socket's timeout counts no sleep. The next line would renew the deadline before its doubt is handled.

@@ -128,39 +128,44 @@ class _BaseSubscription[C: Connection](ABC):
         return None if connection is None or connection.is_inherited or self._is_broken else connection
 
     def _handle(self, event: Event, connection: Connection) -> None:
+        # It is set first, so that pending events always have it. An error may lack one.
+        self._pending_position = event.get("overlayposition", self._position)
         if "overlaytopic" in event:
-            if self._remember(event):
-                self._pending.extend(_unpack(event))
+            self._handle_message(event)
         elif event["type"] == GAP:
             self._pending.append(Gap(topic=event.get("subject"), missed=event["data"]["missed"]))
         else:
             handle_notice(event, connection)
-        self._pending_position = event["overlayposition"]
         if not self._pending:
             self._position = self._pending_position
 
-    def _remember(self, event: Event) -> bool:
-        """Returns whether the message is new."""
+    def _handle_message(self, event: Event) -> None:
         key = hashlib.sha256(repr((event["overlaytopic"], event["source"], event["id"])).encode()).digest()
         if key in self._seen:
-            return False
+            return
+        # A signal handler may raise at any call. The message then comes again, and must not count as a repeat.
+        self._pending += _unpack(event)
         self._seen[key] = None
         if len(self._seen) > _MAX_SEEN:
             self._seen.popitem(last=False)
-        return True
 
     def _take(self) -> Message | Gap:
-        item = self._pending.popleft()
+        # After a call of `popleft`, a signal handler could raise before the item is returned.
+        item = self._pending[0]
+        del self._pending[0]
         if not self._pending:
             self._position = self._pending_position
         return item
 
-    def _handle_error(self, error: Exception) -> float:
-        """Returns the pause before the next connection, or raises the error if none can succeed."""
-        raise_if_foreign(error)
+    def _handle_error(self, error: BaseException) -> float:
+        """Returns the pause before the next connection. Raises an error that is the application's, or is final."""
+        # A signal handler's exception may have lost bytes or an event too, so reading on resumes from the position.
         self._is_broken = True
         if self._connection:
             self._connection.expire()
+        if not isinstance(error, (*BROKEN, OverlayError)):
+            raise error
+        raise_if_foreign(error)
         if self._closed.is_set() or isinstance(error, ForkError):
             return 0
         # The token's file may be renewed late.
@@ -201,7 +206,7 @@ class Subscription(_BaseSubscription[SyncConnection]):
                 self._handle(connection.read(), connection)
             else:
                 self._connect(math.inf)
-        except (*BROKEN, OverlayError) as error:
+        except BaseException as error:
             self._closed.wait(self._handle_error(error))
 
     def close(self) -> None:
@@ -243,7 +248,7 @@ class AsyncSubscription(_BaseSubscription[AsyncConnection]):
             try:
                 if time.monotonic() < self._slice_ends and self._handle_waiting():
                     continue
-            except BROKEN as error:
+            except BaseException as error:
                 await asyncio.sleep(self._handle_error(error))
             await self._end_slice()
         raise StopAsyncIteration
@@ -285,7 +290,7 @@ class AsyncSubscription(_BaseSubscription[AsyncConnection]):
                     self._handle(await connection.read_async(), connection)
                 else:
                     await self._connect(math.inf)
-            except (*BROKEN, OverlayError) as error:
+            except BaseException as error:
                 await asyncio.sleep(self._handle_error(error))
 
     async def close(self) -> None:

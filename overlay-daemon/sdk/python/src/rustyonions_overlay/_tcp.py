@@ -12,6 +12,7 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
+from types import BuiltinMethodType
 from typing import Any
 
 from ._process import delaying_forks, hide_from_children
@@ -146,9 +147,14 @@ class BlockingSocket(Socket):
         self._socket.settimeout(seconds)
         try:
             return call(argument)
-        except TimeoutError:
-            # An earlier one is a signal handler's.
-            if time.monotonic() - began < seconds - _TIMER_ERROR:
+        except TimeoutError as error:
+            if isinstance(call, BuiltinMethodType):
+                # A plain socket is written in C, so a deeper frame is a signal handler's.
+                is_foreign = bool(error.__traceback__ and error.__traceback__.tb_next)
+            else:
+                # A green socket has frames of its own, so only the time tells the two apart.
+                is_foreign = time.monotonic() - began < seconds - _TIMER_ERROR
+            if is_foreign:
                 raise
             raise ConnectionError("timed out") from None
         finally:

@@ -99,6 +99,24 @@ def test_invalidate_works_after_a_call_was_interrupted_anywhere(world, sidecar, 
     run(world, sidecar, "process.py", case, name)
 
 
+def test_a_signal_handler_may_interrupt_a_retry_where_no_thread_may_run(world, sidecar, relay, name):
+    witness = sidecar.witness(name)
+    relay.faults.append(BUSY)
+    delay = relay.delay_next_request()
+    process = world.process(
+        [PYTHON, HERE / "apps" / "process.py", "is_interrupted_in_a_retry_without_threads", name], relay
+    )
+    assert delay.has_arrived.wait(DEADLINE)
+    process.send_signal(signal.SIGUSR1)
+    assert process.wait(DEADLINE) == 0, process.log()
+    until(lambda: witness.invalidated() == ["a", "b"])
+
+
+@pytest.mark.parametrize("case", ["publishes_with_a_thread", "publishes_without_a_thread"])
+def test_a_publisher_closes_after_a_call_was_interrupted_anywhere(world, sidecar, name, case):
+    run(world, sidecar, "process.py", case, name)
+
+
 def test_a_child_of_multiprocessing_sends_its_keys_when_it_ends(world, relay, name):
     relay.faults.append(BUSY)
     run(world, relay, "process.py", "fails_to_invalidate_in_a_child", name)

@@ -16,9 +16,11 @@ import time
 import tracemalloc
 from concurrent import interpreters
 from concurrent.futures import ThreadPoolExecutor
+from types import FrameType
+from typing import Any
 from unittest import mock
 
-from rustyonions_overlay import AsyncClient, Client, OverlayError
+from rustyonions_overlay import AsyncClient, Client, OverlayError, Publisher
 
 
 def exit_code(child):
@@ -180,6 +182,59 @@ def is_interrupted_while_its_thread_starts(name):
     with mock.patch("threading.Thread.start", side_effect=KeyboardInterrupt), contextlib.suppress(KeyboardInterrupt):
         cache.invalidate("a", timeout=0)
     cache.invalidate("b")
+
+
+def is_interrupted_in_a_retry_without_threads(name: str) -> None:
+    def give_up(*_: object) -> None:
+        raise LookupError
+
+    signal.signal(signal.SIGUSR1, give_up)
+    cache = Client().cache(name, str)
+    with mock.patch("threading.Thread.start", side_effect=RuntimeError), contextlib.suppress(LookupError):
+        cache.invalidate("a", timeout=math.inf)
+        sys.exit("the handler's exception is lost")
+    # The interrupted thread no longer counts as the sender.
+    with ThreadPoolExecutor() as executor:
+        executor.submit(cache.invalidate, "b").result()
+
+
+def publish_with_handler(publisher: Publisher, step: int) -> bool:
+    """Raises at one of the publisher's calls. Returns false after the last."""
+    steps = itertools.count()
+
+    def profile(frame: FrameType, event: str, function: Any) -> None:
+        if event == "c_return" and function.__name__ == "__enter__":
+            return
+        is_ours = frame.f_code.co_filename.endswith(("_publisher.py", "_process.py"))
+        if is_ours and event in ("call", "c_return") and next(steps) == step:
+            raise ArithmeticError
+
+    try:
+        sys.setprofile(profile)
+        publisher.publish("interrupted")
+    except ArithmeticError:
+        return True
+    finally:
+        sys.setprofile(None)
+    assert next(steps) <= step, f"the exception at step {step} is lost"
+    return False
+
+
+def interrupt_each_step_of_publish(name: str) -> None:
+    for step in itertools.count():
+        with Client.in_memory() as client, client.publisher(name) as publisher:
+            if not publish_with_handler(publisher, step):
+                break
+    assert step > 10
+
+
+def publishes_with_a_thread(name: str) -> None:
+    interrupt_each_step_of_publish(name)
+
+
+def publishes_without_a_thread(name: str) -> None:
+    with mock.patch("threading.Thread.start", side_effect=RuntimeError):
+        interrupt_each_step_of_publish(name)
 
 
 def fails_to_invalidate_in_a_child(name):

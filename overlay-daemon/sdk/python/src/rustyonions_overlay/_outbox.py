@@ -12,7 +12,7 @@ from json.encoder import encode_basestring
 
 from ._encoding import JSON, segment
 from ._process import PerProcess
-from ._publisher import publish_request
+from ._publisher import foreign_answer, publish_request
 from ._sidecar import REFUSAL_PAUSE, ForkError, OverlayError, Request, Sidecar, new_idempotency_key
 from ._waiting import Sleeps, Wake, block
 from ._worker import Worker
@@ -102,7 +102,10 @@ class Outbox:
                 # A signal handler may have raised.
                 has_sender = self._hand_over()
             if not has_sender:
-                self._run(threading.get_ident(), deadline)
+                try:
+                    self._run(threading.get_ident(), deadline)
+                finally:
+                    self._hand_over()
             while True:
                 with self._lock:
                     if call.error:
@@ -233,7 +236,10 @@ class Outbox:
             except ForkError:
                 return
             except Exception as error:
-                self._handle_failure(message, _foreign_answer(error))
+                # In a caller's thread, it may be a signal handler's.
+                if sender != _WORKER:
+                    raise
+                self._handle_failure(message, foreign_answer(error))
 
     def _next(self, sender: int, deadline: float) -> _Message | None:
         """Returns the message that this sender must send. Nobody else sends until it gets None, or hands over."""
@@ -266,7 +272,7 @@ class Outbox:
             self._handle_failure(message, error)
         except (ValueError, AttributeError) as error:
             # The body is no JSON object. Other exceptions may be a signal handler's, and belong to the caller.
-            self._handle_failure(message, _foreign_answer(error))
+            self._handle_failure(message, foreign_answer(error))
         else:
             self._handle_accepted(message)
 
@@ -334,10 +340,6 @@ class Outbox:
             # Each caller gets an exception of its own, since raising one changes it.
             call.error = call.error or OverlayError(error.detail, error.status, error.maybe_accepted)
             call.wake()
-
-
-def _foreign_answer(error: Exception) -> OverlayError:
-    return OverlayError(f"the answer is not a sidecar's: {error}", None, True)
 
 
 def flush(outboxes: Sequence[Outbox], wake: Wake) -> Sleeps[None]:

@@ -25,6 +25,10 @@ def publish_request(topic: str, body: bytes, content_type: str, headers: dict[st
     return Request("POST", f"/topics/{segment(topic)}", timeout, headers | {"Content-Type": content_type}, body)
 
 
+def foreign_answer(error: Exception) -> OverlayError:
+    return OverlayError(f"the answer is not a sidecar's: {error}", None, True)
+
+
 @dataclass(slots=True)
 class _Event:
     body: bytes
@@ -75,7 +79,11 @@ class _Queue:
         self._changed = threading.Condition(self._lock)
         self._events: deque[_Event] = deque()
         self._bytes = 0
-        self._is_sending = False
+        # The events of the latest request.
+        self._batch: list[_Event] = []
+        # The event whose call has begun the sending that goes on, or None. It identifies the one `_run` that may send.
+        self._opener: _Event | None = None
+        # None if that call sends by itself, because no thread may run.
         self._thread: threading.Thread | None = None
         # Why no more events are taken.
         self._refusal: OverlayError | None = None
@@ -87,23 +95,42 @@ class _Queue:
         body, content_type = encode(data) if is_binary else (encode_json(data), PACK)
         if len(body) > _MAX_EVENT_BYTES:
             raise ValueError("an event must be smaller than 1 MiB")
+        event = _Event(body, content_type, result)
+        try:
+            if self._enqueue(event, may_wait=may_wait):
+                self._run(event)
+        except BaseException:
+            # A signal handler has raised, and nobody else would end this call's sending.
+            if self._opener is event and not self._thread:
+                self._abandon()
+            raise
+
+    def _enqueue(self, event: _Event, *, may_wait: bool) -> bool:
+        """Returns whether the caller must send."""
+        size = len(event.body)
         with self._lock:
-            while not self._refusal and self._is_full(len(body)):
+            while not self._refusal and self._is_full(size):
                 if not may_wait:
                     raise OverlayError("the publisher's queue is full: wait for earlier events first")
                 self._refuse_own_thread("wait for its full queue")
                 self._changed.wait()
             if self._refusal:
                 raise OverlayError(self._refusal.detail, self._refusal.status)
-            self._events.append(_Event(body, content_type, result))
-            self._bytes += len(body)
-            if self._is_sending:
-                return
-            self._is_sending = True
-            self._thread = start_thread("overlay-publisher", self._run, daemon=False)
-            if self._thread:
-                return
-        self._run()
+            if not self._opener:
+                # If a signal handler raises here, nothing is queued, and a thread that has started ends at once.
+                self._thread = start_thread("overlay-publisher", lambda: self._run(event), daemon=False)
+                self._opener = event
+            self._bytes += size
+            self._events.append(event)
+            return self._opener is event and not self._thread
+
+    def _abandon(self) -> None:
+        """`close` reports no error for this, since that would replace the exception that the caller gets."""
+        with self._changed:
+            self._opener = None
+            self._changed.notify_all()
+            self._fail(self._batch, OverlayError("a call of publish was interrupted", None, bool(self._batch)))
+            self._batch = []
 
     def _is_full(self, size: int) -> bool:
         return len(self._events) >= _MAX_QUEUED_EVENTS or self._bytes + size > _MAX_QUEUED_BYTES
@@ -118,28 +145,34 @@ class _Queue:
         with self._changed:
             self._refusal = self._refusal or OverlayError("the publisher is closed")
             self._changed.notify_all()
-            self._changed.wait_for(lambda: not self._is_sending)
+            self._changed.wait_for(lambda: not self._opener)
             error = self._unreported
             self._unreported = None
         if error:
             raise error
 
-    def _run(self) -> None:
+    def _run(self, opener: _Event) -> None:
         # Under gevent and eventlet, the thread goes on in a forked process. The events are the parent's.
-        while self._pid == os.getpid() and (batch := self._next_batch()):
+        while self._pid == os.getpid() and (batch := self._next_batch(opener)):
             try:
                 self._send(batch)
             except ForkError:
                 return
             except OverlayError as error:
-                self._fail(batch, error)
+                self._handle_failure(batch, error)
             except Exception as error:
-                self._fail(batch, OverlayError(f"the answer is not a sidecar's: {error}", None, True))
+                # In a caller's thread, it may be a signal handler's.
+                if not self._thread:
+                    raise
+                self._handle_failure(batch, foreign_answer(error))
 
-    def _next_batch(self) -> list[_Event]:
+    def _next_batch(self, opener: _Event) -> list[_Event]:
         batch: list[_Event] = []
         size = 0
         with self._changed:
+            if self._opener is not opener:
+                return []
+            self._batch = batch
             while self._events:
                 event = self._events[0]
                 size += len(event.body) + 1
@@ -147,8 +180,9 @@ class _Queue:
                     break
                 batch.append(self._events.popleft())
                 self._bytes -= len(event.body)
-            self._is_sending = bool(batch)
             self._changed.notify_all()
+            if not batch:
+                self._opener = None
         return batch
 
     def _send(self, batch: list[_Event]) -> None:
@@ -156,10 +190,17 @@ class _Queue:
         is_pack = content_type == PACK
         body = b"[%b]" % b",".join(event.body for event in batch) if is_pack else batch[0].body
         response = self._sidecar.send(publish_request(self._topic, body, content_type, self._headers, self._timeout))
-        id = self._sidecar.read_json(response)["id"]
+        try:
+            id = self._sidecar.read_json(response)["id"]
+        except (ValueError, AttributeError, KeyError) as error:
+            raise foreign_answer(error) from None
         for index, event in enumerate(batch):
             event.outcome = f"{id}.{index}" if is_pack else str(id)
         _settle(batch)
+
+    def _handle_failure(self, batch: list[_Event], error: OverlayError) -> None:
+        self._unreported = self._unreported or error
+        self._fail(batch, error)
 
     def _fail(self, batch: list[_Event], error: OverlayError) -> None:
         unsent = OverlayError(f"an earlier event has failed: {error.detail}", error.status)
@@ -167,7 +208,6 @@ class _Queue:
             queued = self._events
             self._events = deque()
             self._bytes = 0
-            self._unreported = self._unreported or error
             # The sidecar may go on trying, so a later event could overtake these.
             if error.maybe_accepted:
                 self._refusal = unsent

@@ -81,6 +81,19 @@ def test_a_cache_without_a_sidecar_logs_its_reason(app, sidecar, name):
     until(lambda: f"{name} is not current, so all reads go to its loader: disconnected" in app.process.log())
 
 
+@pytest.mark.slow
+def test_a_cache_logs_an_outage_while_it_waits_for_a_frozen_sidecar(app, sidecar, bystander, name):
+    def is_logged():
+        return f"{name} is not current, so all reads go to its loader" in app.process.log()
+
+    app.fill(name)
+    sidecar.process.freeze()
+    clock = bystander.witness(f"{name}.quiet")
+    # The line is due after 15 s. The first attempt to reconnect fails only after 35 s.
+    until(lambda: is_logged() or clock.heartbeats() > 30)
+    assert is_logged()
+
+
 def test_a_late_heartbeat_revives_no_entry_and_no_load(app, sidecar, name):
     with vouching(sidecar, name):
         app.fill(name, require_relay=True)

@@ -7,8 +7,8 @@ from . import _clock
 from ._connection import Connection, Event
 from ._flight import Entry
 from ._nesting import enclosing_loaders
-from ._outage import OutageLog
-from ._process import warn
+from ._outage import log_outages
+from ._process import start_thread
 from ._read import Read
 from ._relay import HEARTBEAT_LIFETIME, is_heartbeat
 from ._sidecar import TIMEOUT, OverlayError, Request, Sidecar
@@ -31,7 +31,6 @@ class Entries[V](Follower):
     def __init__(self, sidecar: Sidecar, topic: str, max_entries: int, ttl: float, *, require_relay: bool) -> None:
         self.topic = topic
         self._position = ""
-        self._outage_log = OutageLog(topic)
         # A test has no relay, and invalidates for itself.
         self._needs_heartbeats = require_relay and not sidecar.is_in_memory
         # Until when the last heartbeat counts.
@@ -53,12 +52,10 @@ class Entries[V](Follower):
             return f"no relay has sent a heartbeat on {self.topic} in the last 5 s"
         return super()._why_not_current()
 
-    def handle_progress(self) -> None:
-        # A test's outage is no news to it.
-        if self.sidecar.is_in_memory or self.closed.is_set():
-            return
-        if line := self._outage_log.line(self.reason, _clock.now()):
-            warn(line)
+    def handle_started(self) -> None:
+        # A client in memory has only the outages that a test asks for, so they are not logged.
+        if not self.sidecar.is_in_memory:
+            start_thread("overlay-outages", lambda: log_outages(self.topic, self), daemon=True)
 
     def request(self) -> Request:
         if not self._position:

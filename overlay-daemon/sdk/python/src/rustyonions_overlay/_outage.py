@@ -1,26 +1,29 @@
-"""Decides what to log when a cache stops being current."""
+"""Logs when a cache stops being current."""
 
-# A cache is not current for a shorter time whenever it starts, or its sidecar does.
+from . import _clock
+from ._process import warn
+from ._stream import Follower
+
+# Shorter outages are not logged. A cache has one whenever it starts, or its sidecar restarts.
 _LASTING = 10.0
+_CHECK_EVERY = 1.0
 
 
-class OutageLog:
-    """An outage that lasts gets one line, and another at its end."""
+def log_outages(topic: str, cache: Follower) -> None:
+    """Runs until the cache is closed. An outage that lasts gets one line, and another at its end.
 
-    def __init__(self, topic: str) -> None:
-        self._topic = topic
-        self._since: float | None = None
-        self._is_logged = False
-
-    def line(self, reason: str | None, now: float) -> str | None:
+    It needs a thread of its own, because the follower's thread may wait for a frozen sidecar for much longer.
+    """
+    since = _clock.now()
+    is_logged = False
+    while not cache.closed.wait(_CHECK_EVERY) and not cache.is_closed:
+        reason = cache.reason
+        now = _clock.now()
         if reason is None:
-            since = self._since if self._is_logged else None
-            self._since = None
-            self._is_logged = False
-            return None if since is None else f"the cache of {self._topic} is current again after {now - since:.0f} s"
-        if self._since is None:
-            self._since = now
-        if self._is_logged or now - self._since < _LASTING:
-            return None
-        self._is_logged = True
-        return f"the cache of {self._topic} is not current, so all reads go to its loader: {reason}"
+            if is_logged:
+                warn(f"the cache of {topic} is current again after {now - since:.0f} s")
+            since = now
+            is_logged = False
+        elif not is_logged and now - since >= _LASTING:
+            is_logged = True
+            warn(f"the cache of {topic} is not current, so all reads go to its loader: {reason}")

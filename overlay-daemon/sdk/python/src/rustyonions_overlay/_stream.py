@@ -78,8 +78,8 @@ class Follower(ABC):
     @abstractmethod
     def handle_failure(self, error: Exception) -> None: ...
 
-    def handle_progress(self) -> None:  # noqa: B027
-        """It follows each event and each failure, which is about once a second unless the sidecar hangs."""
+    def handle_started(self) -> None:  # noqa: B027
+        """It is called once, when the lasting thread has started. A visit doesn't count."""
 
     @property
     def runs_callbacks(self) -> bool:
@@ -116,6 +116,7 @@ class Follower(ABC):
                 connection = self._connect(math.inf) if self.sidecar.is_in_memory else None
                 self._start_thread(connection, lambda: False, math.inf)
                 self._is_started = True
+                self.handle_started()
 
     def close(self) -> None:
         self.closed.set()
@@ -163,7 +164,6 @@ class Follower(ABC):
 
     def _note_failure(self, error: Exception) -> None:
         self.failure = error
-        self.handle_progress()
 
     def _catch_up(self) -> None:
         # A callback would wait for itself, or for the loop that this call blocks.
@@ -223,7 +223,6 @@ class Follower(ABC):
                 if self._waiters:
                     self._wake_waiters()
                 self.handle(connection.read(), connection)
-                self.handle_progress()
 
     def _recover(self, error: Exception) -> None:
         if self.is_closed:

@@ -1,12 +1,13 @@
 """While a machine sleeps, its monotonic clock stands still. The wall clock of a program then jumps ahead."""
 
+import shutil
 import subprocess
 import sys
 import time
 
 import pytest
-from app import HERE
-from mesh import until
+from app import HERE, INSTALLED, PYTHON
+from mesh import DEADLINE, until
 
 
 @pytest.fixture(scope="session")
@@ -65,6 +66,13 @@ def test_a_subscription_resumes_on_a_new_connection_after_a_sleep(world, languag
         sidecar.publish(name, number)
     assert app.data(3) == [0, 1, 2]
     until(lambda: len(relay.requests("GET /messages")) == 2)
+
+
+@pytest.mark.parametrize(("interpreter", "extension"), [(PYTHON, "py"), ("node", "mjs")], ids=["python", "node"])
+def test_a_stall_between_the_reads_of_the_two_clocks_is_no_sleep(world, sidecar, interpreter, extension):
+    program = shutil.copy(HERE / f"apps/stalled_clock.{extension}", INSTALLED)
+    process = world.process([interpreter, program], sidecar)
+    assert process.wait(DEADLINE) == 0, process.log()
 
 
 def test_a_lifetime_counts_a_sleep_once_and_no_clock_that_is_set_back(world, language, clock, name):

@@ -15,13 +15,15 @@ const (
 	compareEvery = time.Millisecond
 	// The clocks are read one after the other, so their difference always varies a little.
 	clockTolerance = time.Second
+	// A stall between those reads would look like a sleep. So reads that take longer than this are repeated.
+	maxStall = 100 * time.Millisecond
 )
 
 // An instant is a time on that clock. Unlike a [time.Time], it fits into an atomic, and takes one read of a clock.
 type instant = time.Duration
 
 var (
-	origin = time.Now()
+	origin = readClocks()
 	// The monotonic time of the next comparison, and the time of all sleeps.
 	compareAt, asleep atomic.Int64
 
@@ -44,12 +46,23 @@ func slept() time.Duration {
 	return time.Duration(asleep.Load())
 }
 
+// readClocks returns both clocks at one moment. Even time.Now reads the wall clock first, and then the monotonic one.
+func readClocks() time.Time {
+	for {
+		before := time.Now()
+		if both := time.Now(); both.Sub(before) <= maxStall {
+			return both
+		}
+	}
+}
+
 func compareClocks() {
 	comparing.Lock()
 	defer comparing.Unlock()
-	running := time.Since(origin)
+	both := readClocks()
+	running := both.Sub(origin)
 	// Round removes the monotonic reading.
-	lead := time.Now().Round(0).Sub(origin) - running
+	lead := both.Round(0).Sub(origin) - running
 	if lead-wallLead > clockTolerance {
 		asleep.Add(int64(lead - wallLead))
 	}

@@ -6,8 +6,11 @@
 const COMPARE_EVERY = 1;
 /** The clocks are read one after the other, so their difference always varies a little. */
 const TOLERANCE = 1_000;
+/** A stall between those reads would look like a sleep. So reads that take longer than this are repeated, a few times. */
+const MAX_STALL = 100;
+const ATTEMPTS = 3;
 
-const state = { comparedAt: performance.now(), asleep: 0, difference: Date.now() - performance.now() };
+const state = { comparedAt: performance.now(), asleep: 0, difference: readDifference() };
 
 function now(): number {
   const running = performance.now();
@@ -23,10 +26,18 @@ function slept(): number {
 }
 
 function compare(running: number): void {
-  const difference = Date.now() - running;
+  const difference = readDifference();
   if (difference - state.difference > TOLERANCE) state.asleep += difference - state.difference;
   state.difference = difference;
   state.comparedAt = running;
+}
+
+function readDifference(): number {
+  for (let attempt = 1; ; attempt++) {
+    const before = performance.now();
+    const wall = Date.now();
+    if (performance.now() - before <= MAX_STALL || attempt === ATTEMPTS) return wall - before;
+  }
 }
 
 export const clock = { now, slept };

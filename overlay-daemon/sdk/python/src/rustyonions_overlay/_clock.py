@@ -10,6 +10,9 @@ from time import monotonic, time
 _COMPARE_EVERY = 0.001
 # The clocks are read one after the other, so their difference always varies a little.
 _TOLERANCE = 1.0
+# A stall between those reads would look like a sleep. So reads that take longer than this are repeated, a few times.
+_MAX_STALL = 0.1
+_ATTEMPTS = 3
 
 
 @dataclass(slots=True)
@@ -24,7 +27,16 @@ class _State:
     difference: float
 
 
-state = _State(monotonic(), 0.0, time() - monotonic())
+def _difference() -> float:
+    for _ in range(_ATTEMPTS):
+        before = monotonic()
+        wall = time()
+        if monotonic() - before <= _MAX_STALL:
+            break
+    return wall - before
+
+
+state = _State(monotonic(), 0.0, _difference())
 
 
 def now() -> float:
@@ -32,7 +44,7 @@ def now() -> float:
     running = monotonic()
     known = state
     if running >= known.compare_at:
-        difference = time() - running
+        difference = _difference()
         jump = difference - known.difference
         asleep = known.asleep + jump if jump > _TOLERANCE else known.asleep
         known = state = _State(running + _COMPARE_EVERY, asleep, difference)

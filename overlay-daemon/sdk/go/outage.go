@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	// A cache is not current for a shorter time whenever it starts, or its sidecar does.
+	// Shorter outages are not logged. A cache has one whenever it starts, or its sidecar restarts.
 	lastingOutage    = 10 * time.Second
 	checkOutageEvery = time.Second
 )

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// A current stream has mentioned within this time what a download has found, since it is at most maxLag behind.
+	// How long the stream may take to mention a change that a download has found. A current one is at most maxLag behind.
 	mentionTimeout = maxLag + time.Second
 	// Bytes can't be frozen, so each caller gets a copy. Beyond this size that would cost too much.
 	maxCopiedBytes = 64 << 10

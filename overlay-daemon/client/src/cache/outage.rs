@@ -2,7 +2,7 @@
 
 use overlay_protocol::time::Millis;
 
-/// A cache is not current for a shorter time whenever it starts, or its sidecar does.
+/// Shorter outages are not logged. A cache has one whenever it starts, or its sidecar restarts.
 const LASTING_MS: u64 = 10_000;
 
 #[derive(Debug, PartialEq, Eq)]

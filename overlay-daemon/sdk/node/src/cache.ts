@@ -264,7 +264,7 @@ export class Cache<V> {
     const stores = openStores.get(this.#transport) ?? new Map();
     openStores.set(this.#transport, stores.set(this.#store, this.#topic));
     this.#stream.closed.addEventListener("abort", () => stores.delete(this.#store));
-    // A test's outage is no news to it.
+    // A client in memory has only the outages that a test asks for, so they are not logged.
     if (!(this.#transport instanceof Exchange)) logOutages(this.#topic, () => this.reason, this.#stream.closed);
   }
 

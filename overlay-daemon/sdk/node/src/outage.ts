@@ -3,7 +3,7 @@
 import { clock } from "./clock.js";
 import { emitWarning } from "./transport.js";
 
-/** A cache is not current for fewer milliseconds whenever it starts, or its sidecar does. */
+/** Shorter outages are not logged. A cache has one whenever it starts, or its sidecar restarts. */
 const LASTING = 10_000;
 const CHECK_EVERY = 1_000;
 

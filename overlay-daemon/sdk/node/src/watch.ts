@@ -22,7 +22,7 @@ import {
   withData,
 } from "./values.js";
 
-/** A current stream has mentioned within so many milliseconds what a download has found, since it is at most 5 s behind. */
+/** How long the stream may take to mention a change that a download has found. A current one is at most 5 s behind. */
 const MENTION_TIMEOUT = 6_000;
 /** Bytes can't be frozen, so each caller gets a copy. Beyond this size that would cost too much. */
 const MAX_COPIED_BYTES = 64 << 10;

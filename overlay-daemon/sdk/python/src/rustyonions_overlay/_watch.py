@@ -20,7 +20,7 @@ from ._waiting import Sleeps, Wake, block, is_loop_running, suspend
 
 # After a fork, reads wait for the values until so long after the first read.
 _FORK_TIMEOUT = 1.0
-# A current stream has mentioned within so many seconds what a download has found, since it is at most 5 s behind.
+# How long the stream may take to mention a change that a download has found. A current one is at most 5 s behind.
 _MENTION_TIMEOUT = 6.0
 
 
@@ -237,6 +237,7 @@ class Watch:
         # The map may change at any point, so it must be current both before and after the read.
         was_current = map.current
         value = map.values.get(key)
+        # This is `matches` with prepared prefixes, since its loop would slow each read down.
         current = was_current and map.current and (key in self._keys or key.startswith(self._prefixes))
         return Answer(value=value, current=current)
 

@@ -399,7 +399,7 @@ mod tests {
             ("sub news --output xml", "--output"),
             ("sub news --timeout 5", "500ms"),
             ("sub news --timeout 0s", "1ms"),
-            ("sub news --since 1y", "from 1ms to 365d"),
+            ("sub news --since 366d", "from 1ms to 365d"),
             ("value set k v --ttl 400d", "values.maxLifetime"),
             ("sidecar", "--connect"),
             ("sidecar --credentials d", "--connect"),

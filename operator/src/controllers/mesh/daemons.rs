@@ -186,7 +186,7 @@ overlay_peers_connected{amnesia="on"} PEERS"#;
         assert!(parse(IDLE_DAEMON).is_some());
         let is_about_data = |line: &&str| !line.contains("zone") && !line.contains("throttled");
         let required: Vec<&str> = IDLE_DAEMON.lines().filter(is_about_data).collect();
-        assert_eq!(required.len(), 20);
+        assert_eq!(required.len(), 21);
         for line in required {
             assert_eq!(parse(&IDLE_DAEMON.replace(line, "")), None, "{line}");
         }

@@ -39,7 +39,7 @@ fn a_refusal_names_its_cause_and_does_not_repeat_the_request() -> Result<()> {
 fn a_refused_duration_names_only_limits_that_hold() -> Result<()> {
     let app = Application::start("maxLifetime: 720h")?;
     for (method, path, detail) in [
-        ("GET", "/messages?topic=other&since=1y", "since=1y must be from 1ms to 365d"),
+        ("GET", "/messages?topic=other&since=366d", "since=366d must be from 1ms to 365d"),
         ("PUT", "/values/flags/a?ttl=10", "ttl=10 must be a number with a unit, such as 60s or 7d"),
         ("PUT", "/values/flags/a?ttl=400d", "exceed neither the mesh's values.maxLifetime nor 365d"),
         ("PUT", "/values/flags/a?ttl=90d", "values.maxLifetime is 30d"),

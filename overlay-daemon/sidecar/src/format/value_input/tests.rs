@@ -62,7 +62,7 @@ fn the_lines_of_a_list_give_its_values_again() {
 
 #[test]
 fn lines_need_only_a_key_and_its_content() {
-    let name = format!("b3:{}", "0".repeat(64));
+    let name = format!("b3:{}", "1".repeat(64));
     let text = format!("{{\"key\":\"a\",\"data\":[1]}}\r\n\r\n{{\"key\":\"b\",\"object\":\"{name}\",\"size\":7}}");
     let expected = [member("a", "application/json", b"[1]"), member("b", "", name.as_bytes())];
     assert_eq!(read(text.as_bytes(), Layout::Lines).unwrap(), expected);

@@ -49,9 +49,10 @@ fn a_changed_bit_is_found_unless_it_means_nothing() {
     for (position, byte) in sample.iter().enumerate() {
         let mut changed = sample.clone();
         changed[position] ^= 1 << (position % 8);
+        // The padding after a file has no meaning, and a header's checksum may begin with a zero or with a space.
+        let is_padding = *byte == 0 || (position % BLOCK_BYTES == 148 && changed[position] == b' ');
         match read(&changed) {
-            // Only the padding after a file has no meaning.
-            Ok(backup) => assert!(*byte == 0 && is_sample(&backup), "byte {position}"),
+            Ok(backup) => assert!(is_padding && is_sample(&backup), "byte {position}"),
             Err(error) => assert!(matches!(error, ReadError::Damaged(_) | ReadError::Edited(_)), "{position}: {error}"),
         }
     }

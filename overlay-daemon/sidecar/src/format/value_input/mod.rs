@@ -11,6 +11,7 @@ use std::hash::{BuildHasher, RandomState};
 use encoding_rs::Encoding;
 use overlay_client::content::{JsonCheck, flag_warning, is_json};
 use overlay_client::{Rejection, Topic, TopicFilter, ValueError, ValueSet, Values, Version};
+use overlay_protocol::config;
 use overlay_protocol::grant::{TARGET_PREFIX, is_target};
 use overlay_transport::clock::Clock;
 use overlay_transport::text;
@@ -182,7 +183,9 @@ impl Input {
                 has_expired_list |= is_listed || self.is_backup;
                 continue;
             }
-            set.set_next_ttl_ms(ttl_ms);
+            // A lost key can stay unknown for longer than any `ttl`, but so does one that is lost again without a `ttl`.
+            let outlasts_any_ttl = content == Content::Unknown && ttl_ms > Some(config::Values::AMNESIA_MS);
+            set.set_next_ttl_ms(if outlasts_any_ttl { None } else { ttl_ms });
             match content {
                 Content::Bytes(bytes) => {
                     if let Some(warning) = self.content_warning(&content_type, &bytes) {

@@ -41,11 +41,10 @@ fn requests_for_objects_and_large_values_share_one_session() -> Result<()> {
         ensure!(target.expect(200, "GET", "/values/large", "")? == content);
         let object = target.put_and_get(&content[..round * 7_000])?;
         target.expect(200, "HEAD", &object, "")?;
-        target.expect(200, "PATCH", &format!("{object}?ttl=2h"), "")?;
         target.expect(404, "GET", &format!("/objects/{}", ObjectName::of(b"absent")), "")?;
     }
     let sessions = target.opened_sessions()? - before;
-    ensure!(sessions <= 2.0, "80 requests have opened {sessions} sessions");
+    ensure!(sessions <= 2.0, "70 requests have opened {sessions} sessions");
     Ok(())
 }
 

@@ -28,6 +28,8 @@ pub(crate) struct MirrorEntries {
     /// Those absent entries that came from another session, such as the client's own write, after this daemon had begun
     /// to send their keys. They may just not have reached this daemon yet: see `explain_absence`.
     learnt_elsewhere: Store,
+    /// The values of which the daemon has sent only an earlier version. It will not say when their lifetimes end.
+    ahead_of_daemon: Store,
     /// The watched values that the mesh has lost. They stay in `store`, so that no older version can take their place.
     hidden: Store,
     /// The hidden values that open watches must remove.
@@ -91,6 +93,7 @@ impl MirrorEntries {
     /// Updates the indexes for an entry that was just stored, and wakes its readers.
     fn handle_change(&mut self, entry: &Entry, interests: &mut Interests) {
         self.learnt_elsewhere.remove(entry.key_bytes());
+        self.ahead_of_daemon.remove(entry.key_bytes());
         self.hidden.remove(entry.key_bytes());
         self.dropped.remove(entry.key_bytes());
         self.lost.remove(entry.key_bytes());
@@ -127,7 +130,10 @@ impl MirrorEntries {
         let key = entry.key_bytes();
         self.absent_at_daemon.remove(key);
         self.learnt_elsewhere.remove(key);
-        self.merge(entry, interests);
+        let is_new = self.merge(entry, interests);
+        if !is_new {
+            self.compare_with_held(entry);
+        }
         // A forgotten key counts as one that the daemon lacks, since the daemon will purge its tombstone. The tombstone
         // of a lost content is the exception: it stays until the key changes.
         if entry.kind() == Kind::Forgotten && !entry.is_lost_content() {
@@ -148,6 +154,16 @@ impl MirrorEntries {
         // there if an earlier daemon lacked it.
         if entry.is_lost_content() && self.store.contains(entry) {
             self.handle_change(entry, interests);
+        }
+    }
+
+    /// Notes whether the mirror has a later value than the daemon, which has sent `entry`.
+    fn compare_with_held(&mut self, entry: &Entry) {
+        self.ahead_of_daemon.remove(entry.key_bytes());
+        let Some(held) = self.store.get(entry.key_bytes()) else { return };
+        if held.supersedes(entry) && !held.is_tombstone() {
+            self.ahead_of_daemon.insert(held.clone());
+            self.next_review_ms = self.next_review_ms.min(held.stamp().at_ms);
         }
     }
 
@@ -188,6 +204,9 @@ impl MirrorEntries {
             if earlier.absent_at_daemon.contains(entry) {
                 self.absent_at_daemon.insert(entry.clone());
             }
+            if earlier.ahead_of_daemon.contains(entry) {
+                self.ahead_of_daemon.insert(entry.clone());
+            }
         }
     }
 
@@ -204,6 +223,7 @@ impl MirrorEntries {
             &mut self.store,
             &mut self.absent_at_daemon,
             &mut self.learnt_elsewhere,
+            &mut self.ahead_of_daemon,
             &mut self.hidden,
             &mut self.dropped,
             &mut self.lost,
@@ -228,6 +248,10 @@ impl MirrorEntries {
             for entry in &absent {
                 self.review_absent(entry, standing, unix_ms, interests);
             }
+            let expired = self.ahead_of_daemon.iter().filter(|value| value.has_expired(unix_ms));
+            for value in expired.cloned().collect::<Vec<_>>() {
+                self.end(value.ended(Kind::Expired, value.stamp().at_ms), interests);
+            }
             self.next_review_ms = self.next_expiry_ms();
         }
         if standing.horizon.purged_ms > self.purged_ms {
@@ -240,7 +264,7 @@ impl MirrorEntries {
     /// The next time at which the mirror has to end an entry itself, because no daemon will say so.
     fn next_expiry_ms(&self) -> u64 {
         let with_lifetime = self.absent_at_daemon.iter().filter(|entry| has_own_lifetime(entry));
-        let of_values = with_lifetime.map(|entry| entry.stamp().at_ms);
+        let of_values = with_lifetime.chain(self.ahead_of_daemon.iter()).map(|entry| entry.stamp().at_ms);
         let of_lost_contents = self.lost.iter().filter_map(Entry::lost_until_ms);
         of_values.chain(of_lost_contents).min().unwrap_or(NEVER)
     }

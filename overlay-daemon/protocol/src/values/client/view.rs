@@ -244,8 +244,12 @@ impl View {
         // recent entries, so its entries are not added there.
         let is_long_listing = !mirror.is_up_to_date() && mirror.store().bytes() >= MAX_RECENT_BYTES / 4;
         let known = self.known_elsewhere(id, &update, time);
+        let mut replaced = Vec::new();
         for entry in update.entries.iter_mut().filter(|entry| !entry.is_mark()) {
             if let Some(newer) = self.recent.newer_than(entry) {
+                if !newer.is_tombstone() {
+                    replaced.push(entry.clone());
+                }
                 *entry = newer;
             }
             if !is_long_listing {
@@ -253,6 +257,8 @@ impl View {
             }
             self.share(entry, Some(id));
         }
+        // No reader gets these. They tell the mirror that its daemon lacks the newer values.
+        update.entries.extend(replaced);
         if let Some(mirror) = self.mirrors.get_mut(&id) {
             mirror.handle_update(update, &known, time);
         }

@@ -488,3 +488,21 @@ fn a_single_key_that_awaits_its_source_fails_a_list_but_no_backup() {
     let (answer, lost) = mirror.list_with_unknown(&filters(&["*"]), TIME).unwrap();
     assert_eq!((answer.state.unknown, answer.values.len(), lost.len()), (None, 1, 0));
 }
+
+/// The mesh has lost the later write, so no daemon will ever send its tombstone.
+#[test]
+fn a_value_ends_on_time_if_its_daemon_has_only_an_earlier_version() {
+    let earlier = value("a", 2_000);
+    let later = earlier.stamped(Stamp { at_ms: TIME.unix_ms + 1_000, ..value("a", 3_000).stamp() });
+    for (sent, is_ended_by_mirror) in [(&earlier, true), (&later, false)] {
+        let mut view = View::default();
+        let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+        view.learn(&later);
+        let mut reader = watch(&mut view, id, &["a"], std::slice::from_ref(sent));
+        assert_eq!(take_entries(&mut view, id, &mut reader), [Change::Entry(later.clone())]);
+
+        view.handle_update(id, update(&[]), Time { unix_ms: TIME.unix_ms + 2_000, ..TIME }).unwrap();
+        let changes = take_entries(&mut view, id, &mut reader);
+        assert_eq!(matches!(&changes[..], [Change::Entry(entry)] if entry.is_tombstone()), is_ended_by_mirror);
+    }
+}

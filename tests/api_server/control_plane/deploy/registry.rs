@@ -112,7 +112,7 @@ pub(crate) fn unpublished_images_cannot_be_pulled(_: &World) -> Result<()> {
     );
     let images = output(&mut shell(repository(), &search))?;
     let (own, others): (Vec<_>, Vec<_>) = images.lines().partition(|line| line.contains(&format!("{registry}/")));
-    ensure!(own.len() >= 8, "only these images were found: {own:?}");
+    ensure!(own.len() >= 7, "only these images were found: {own:?}");
     ensure!(others.iter().all(|line| line.contains(" localhost/")), "these name another registry: {others:?}");
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Finds the daemon's socket and the token for it if the command line does not name them.
 
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io;
@@ -127,7 +128,7 @@ impl Environment {
             }
         }
         live.sort();
-        if let Some(socket) = live.iter().find(|socket| self.is_in_own_mesh(socket)) {
+        if let Some(socket) = self.choose_by_token(&live) {
             return Ok(socket.clone());
         }
         // The two variables name a sidecar, and these daemons are not of its mesh.
@@ -142,18 +143,25 @@ impl Environment {
         }
     }
 
-    /// Whether the token of the variable is for the mesh of this daemon.
-    fn is_in_own_mesh(&self, socket: &Path) -> bool {
+    /// One of `sockets` in the mesh that the token of the variable is for. Meshes of the same name differ in their keys.
+    fn choose_by_token<'a>(&self, sockets: &'a [PathBuf]) -> Option<&'a PathBuf> {
         let read = |path| TokenFile { label: TOKEN_NAME, path }.read().ok();
-        let Some(own) = self.token_file.as_ref().and_then(|path| read(path.into())) else { return false };
-        let Some(beside) = read(socket.with_file_name(TOKEN_NAME)) else { return false };
-        // The URL may lead to a mesh of the same name, such as a cluster's through a forwarded port. Only the keys differ.
-        // Without a URL there is no other mesh to mean, so a token of an earlier run may choose by its name alone.
-        if self.url.is_some() && key_id(&own) != key_id(&beside) {
-            return false;
+        let own = read(self.token_file.as_ref()?.into())?;
+        let audience = UnverifiedClaims::of(&own).aud?;
+        let mut by_key = BTreeMap::new();
+        for socket in sockets {
+            let Some(beside) = read(socket.with_file_name(TOKEN_NAME)) else { continue };
+            if UnverifiedClaims::of(&beside).aud.as_ref() == Some(&audience) {
+                by_key.entry(key_id(&beside)).or_insert(socket);
+            }
         }
-        let audience = UnverifiedClaims::of(&own).aud;
-        audience.is_some() && audience == UnverifiedClaims::of(&beside).aud
+        if let Some(socket) = by_key.get(&key_id(&own)) {
+            return Some(socket);
+        }
+        // A token of an earlier run may choose by the name alone. But a URL may lead to another mesh of that name, such
+        // as a cluster's through a forwarded port.
+        let is_unambiguous = self.url.is_none() && by_key.len() == 1;
+        if is_unambiguous { by_key.into_values().next() } else { None }
     }
 
     /// The folders in which `overlay-operator local` keeps its daemons. Both are searched, since it may
@@ -324,6 +332,29 @@ mod tests {
         let error = find(&machine).unwrap_err();
         for socket in [live, second] {
             assert!(error.contains(&format!("\n  --socket {}", socket.display())), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_token_chooses_its_own_among_meshes_of_the_same_name() {
+        let token = |key: &str| {
+            let header = URL_SAFE_NO_PAD.encode(format!(r#"{{"alg":"EdDSA","kid":"{key}"}}"#));
+            let claims = URL_SAFE_NO_PAD.encode(r#"{"aud":"spiffe://overlay.local/ns/default/overlaynode/mesh"}"#);
+            format!("{header}.{claims}.s")
+        };
+        let mut machine = Machine::new();
+        let folder = machine.user_folder();
+        machine.folder(&folder, 0o700);
+        let choose = |machine: &Machine, key: &str| {
+            fs::write(machine.path("own"), token(key)).unwrap();
+            let environment = Environment { token_file: Some(machine.path("own").into()), ..machine.environment() };
+            environment.socket(&SocketArgs::default()).ok()
+        };
+        for (key, is_only_mesh) in [("a", true), ("b", false)] {
+            let socket = machine.socket(&format!("{folder}/{key}/overlay.sock"), true);
+            fs::write(socket.with_file_name(TOKEN_NAME), token(key)).unwrap();
+            assert_eq!(choose(&machine, key), Some(socket));
+            assert_eq!(choose(&machine, "of an earlier run").is_some(), is_only_mesh);
         }
     }
 

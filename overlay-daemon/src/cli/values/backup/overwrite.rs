@@ -47,6 +47,10 @@ pub(super) async fn check(path: &Path, new: &Successor<'_>) -> Result<(), CliErr
     let Backup { index, origin } = match read(path).await {
         Ok(backup) => backup,
         Err(ReadError::NoArchive | ReadError::NoIndex) => return Ok(()),
+        // Somebody has changed such a file, so its time says nothing about the backup in it.
+        Err(error @ (ReadError::Compressed(_) | ReadError::Repeated(_) | ReadError::Edited(_))) => {
+            return Err(kept(format!("what the file has is not known: {error}. To replace it, move it away")));
+        }
         Err(error) => return unreadable(error.to_string()),
     };
     // Another mesh counts as one that has lost everything, even if it is older.
@@ -64,7 +68,8 @@ pub(super) async fn check(path: &Path, new: &Successor<'_>) -> Result<(), CliErr
     Err(kept(format!(
         "the mesh has lost data since that backup, and a new one would lack {} of its values, such as {example}. To \
          bring them back, run: overlay-daemon value restore '{prefix}' {name}{all}\nTo keep what was written since, \
-         first back that up to another file. If you don't need the lost values, move {name} away",
+         first save the output of \"value list '{prefix}' -o json\", and afterwards pass it to \"value fill --lines\". \
+         If you don't need the lost values, move {name} away",
         lost.len()
     )))
 }

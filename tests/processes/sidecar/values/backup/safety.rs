@@ -86,7 +86,10 @@ fn a_regular_backup_keeps_the_only_copy_of_lost_values() -> Result<()> {
     app.lose_data()?;
     // A copy has a new time, and only the archive itself says how old it is.
     File::open(app.mesh.folder().join("flags.tar"))?.set_modified(SystemTime::now())?;
+    app.shell("gzip -k flags.tar && cat flags.tar flags.tar > appended.tar")?;
     for (file, remedy) in [
+        ("flags.tar.gz", "move it away"),
+        ("appended.tar", "move it away"),
         ("flags.tar", "value restore 'flags/*' flags.tar"),
         ("earlier.tar", "lack 2 of its values, such as flags/a"),
         ("cut.tar", "move it away"),

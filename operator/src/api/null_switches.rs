@@ -20,7 +20,13 @@ pub(crate) enum NullSwitch {
 
 impl NullSwitch {
     /// The warning that follows the field's name.
-    pub(crate) const WARNING: &str = "has no value, so it is off: write {} to turn it on, or remove it";
+    pub(crate) fn warning(self) -> String {
+        let smallest_value = match self {
+            Self::NetworkPolicy => "{}",
+            Self::Rollout(_) => "its newTemplates",
+        };
+        format!("has no value, so it is off: write {smallest_value} to turn it on, or remove it")
+    }
 
     /// Those in the manifest of an OverlayNode.
     pub(crate) fn in_manifest(manifest: &Value) -> Vec<Self> {

@@ -140,7 +140,7 @@ fn unset_new_templates(node: &OverlayNode) -> impl Iterator<Item = String> {
 }
 
 fn null_switches(node: &OverlayNode) -> impl Iterator<Item = String> {
-    NullSwitch::last_applied(node).into_iter().map(|switch| format!("{} {}", switch.field(), NullSwitch::WARNING))
+    NullSwitch::last_applied(node).into_iter().map(|switch| format!("{} {}", switch.field(), switch.warning()))
 }
 
 /// These are the usual modes that are still valid without their leading zero. Nobody means the permissions that they then give.

@@ -134,9 +134,10 @@ impl Reader {
 fn null_switches(root: &Child, source: &str, document: usize) -> Vec<ManifestError> {
     let mut warnings = Vec::new();
     for item in items(root).iter().filter(|item| type_of(item) == Some((API_VERSION, KIND))) {
-        for field in NullSwitch::in_manifest(&item.node.to_value()).into_iter().map(NullSwitch::field) {
+        for switch in NullSwitch::in_manifest(&item.node.to_value()) {
+            let field = switch.field();
             let line = item.node.line_of(&field);
-            warnings.push(ManifestError { document, line, field, ..ManifestError::file(source, NullSwitch::WARNING) });
+            warnings.push(ManifestError { document, line, field, ..ManifestError::file(source, switch.warning()) });
         }
     }
     warnings

@@ -11,7 +11,7 @@
 
 use overlay_protocol::counts::Cause;
 use overlay_protocol::record::Series;
-use overlay_protocol::time::Millis;
+use overlay_protocol::time::{Millis, TICK_MS};
 
 use super::deadlines::Deadlines;
 use super::ended::CUT_DETECTION_MS;
@@ -21,6 +21,9 @@ use super::peer_snapshot::PeerSnapshot;
 use super::reachability::Reachability;
 use super::sequence::Sequence;
 use super::startup::FIRST_PEER_MS;
+
+/// Each tick brings a review, so only a daemon that was frozen has none for this long.
+const FROZEN_MS: u64 = 2 * TICK_MS;
 
 /// Why a daemon, or one of the subscriptions that it serves, is not current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +49,7 @@ pub(super) struct Currency {
     doubt: Option<DaemonDoubt>,
     /// When the last doubt ended. It has no meaning while the daemon is in doubt.
     current_since: Millis,
+    reviewed_at: Millis,
     lag: LagTracker,
     /// When the daemon was last in doubt because it was isolated, or because the mesh was split.
     cut_at: Option<Millis>,
@@ -58,6 +62,7 @@ impl Currency {
         Self {
             doubt: Some(DaemonDoubt { cause: Cause::Starting, since: now }),
             current_since: now,
+            reviewed_at: now,
             lag: LagTracker::default(),
             cut_at: None,
             isolated_until: None,
@@ -66,6 +71,14 @@ impl Currency {
 
     pub(super) fn doubt(&self) -> Option<DaemonDoubt> {
         self.doubt
+    }
+
+    /// The doubt that subscriptions are told. A daemon that thaws may answer a ping before its timers have shown that it
+    /// is cut off, so its last review counts only for a while.
+    pub(super) fn doubt_at(&self, now: Millis) -> Option<DaemonDoubt> {
+        let was_frozen = now.since(self.reviewed_at) > FROZEN_MS;
+        let unreviewed = was_frozen.then_some(DaemonDoubt { cause: Cause::Behind, since: self.reviewed_at });
+        self.doubt.or(unreviewed)
     }
 
     /// Since when the daemon has been current. None if it is not.
@@ -102,7 +115,8 @@ impl Currency {
         phase: StartPhase,
         now: Millis,
     ) -> bool {
-        let doubt_before = self.doubt;
+        let doubt_before = self.doubt_at(now);
+        self.reviewed_at = now;
         let reachability = table.membership.reachability();
 
         let mut cause = cause_of_hidden_messages(reachability, snapshot, phase);

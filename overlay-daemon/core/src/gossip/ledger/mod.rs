@@ -199,6 +199,11 @@ impl Ledger {
         self.currency.doubt()
     }
 
+    /// As [`Self::doubt`], but a daemon that was frozen is behind until its next review.
+    pub(super) fn doubt_at(&self, now: Millis) -> Option<DaemonDoubt> {
+        self.currency.doubt_at(now)
+    }
+
     /// Whether positions may rely on retirements that have not come here yet.
     pub(super) fn may_lack_retirements(&self, now: Millis) -> bool {
         self.currency.may_lack_retirements(now)

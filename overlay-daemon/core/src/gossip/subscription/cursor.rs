@@ -482,7 +482,7 @@ impl Cursor {
 impl Cursor {
     /// Why the subscription is not current. None if it is.
     fn doubt(&self, log: &Log, ledger: &Ledger, now: Millis) -> Option<DaemonDoubt> {
-        if let Some(doubt) = ledger.doubt() {
+        if let Some(doubt) = ledger.doubt_at(now) {
             return Some(doubt);
         }
         let positions = ledger.positions();

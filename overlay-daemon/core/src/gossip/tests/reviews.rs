@@ -1,9 +1,10 @@
-//! How soon one engine draws conclusions from the rows of a large mesh.
+//! How soon one engine draws conclusions, and what it says until then.
 
 use overlay_protocol::counts::Cause;
 use overlay_protocol::record::{Contact, Count, Item, Row};
 
 use super::scripted::*;
+use super::subscriber::Subscriber;
 use super::*;
 
 const DAEMONS: usize = 300;
@@ -42,4 +43,22 @@ fn a_partition_is_noticed_at_once_and_its_end_a_little_later() {
         let doubt = test.engine.cx().ledger(TENANT).unwrap().doubt();
         assert_eq!(doubt.map(|doubt| doubt.cause), cause, "{ms} ms after version {version}");
     }
+}
+
+#[test]
+fn a_daemon_that_thaws_tells_no_subscriber_that_it_is_current_before_its_timers_have_run() {
+    let mut test = Scripted::new(1);
+    test.tell(LINK_A, line(10, None));
+    test.run(1_000);
+    let mut earlier = Subscriber::from_now(&mut test, "news");
+    assert_eq!(earlier.cause, None);
+
+    test.now = test.now.after(3_000);
+    earlier.read(&mut test);
+    let later = Subscriber::from_now(&mut test, "news");
+    assert_eq!([earlier.cause, later.cause], [Some(Cause::Behind); 2]);
+
+    test.run(100);
+    earlier.read(&mut test);
+    assert_eq!(earlier.cause, None);
 }

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::{Buf, Bytes};
 use overlay_client::{ObjectName, TenantId};
 use overlay_protocol::control::json;
@@ -16,6 +16,7 @@ use overlay_protocol::values::records::client_record::{Request, Scope};
 use overlay_protocol::values::records::write_record::{Commit, Intent};
 use serde_json::Value;
 
+use crate::local_mesh::Daemon;
 use crate::oap::LocalClient;
 use crate::programs;
 
@@ -52,6 +53,28 @@ pub fn put(socket: &Path, size: u64) -> Result<ObjectName> {
     let printed = output(command(socket, &["put"])?.arg(file.path()))?;
     ensure!(printed == format!("{name}\n"), "put printed {printed:?}");
     Ok(name)
+}
+
+/// Lets `put` store a new object in each attempt, until only its two keepers have one. Returns that object and its keepers.
+/// A session that is replaced during a put, as in a mesh that has just started, can leave a third daemon with a copy.
+pub fn put_at_two_daemons(
+    daemons: &[Daemon],
+    mut put: impl FnMut(u8) -> Result<ObjectName>,
+) -> Result<(ObjectName, Vec<&Daemon>)> {
+    for attempt in 0..=u8::MAX {
+        let name = put(attempt)?;
+        let mut holders = Vec::new();
+        for daemon in daemons {
+            let list = output(&mut command(&daemon.socket, &["list"])?)?;
+            if list.contains(&name.to_string()) {
+                holders.push(daemon);
+            }
+        }
+        if holders.len() == 2 {
+            return Ok((name, holders));
+        }
+    }
+    bail!("no object has had exactly two copies")
 }
 
 /// Gets an object, and checks its bytes.

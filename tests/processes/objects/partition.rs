@@ -1,32 +1,21 @@
 //! Objects whose keepers are out of reach.
 
-use anyhow::{Result, ensure};
-use overlay_tests::local_mesh::{Mesh, one_mesh};
+use anyhow::{Context, Result, ensure};
+use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 use overlay_tests::objects::{self, command, output};
-use overlay_tests::{http, profile, status, wait};
+use overlay_tests::{http, profile, wait};
 use rustix::process::{Signal, kill_process};
 
 #[test]
 #[ignore = "takes long: tests/run processes"]
 fn an_object_behind_a_partition_is_not_called_absent() -> Result<()> {
     let mesh = Mesh::start(&one_mesh("mesh", profile::primary(), "replicas: 4"))?;
-    let daemons = mesh.ready()?;
-    let name = objects::put(&daemons[0].socket, 1_000)?;
-    let mut keepers = Vec::new();
-    let mut others = Vec::new();
-    wait::until_true("two keepers", || {
-        keepers.clear();
-        others.clear();
-        for daemon in &daemons {
-            if status::report(&daemon.socket, None)?["objects"]["kept"] == 1 {
-                keepers.push(mesh.process_of(daemon)?);
-            } else {
-                others.push(daemon);
-            }
-        }
-        Ok(keepers.len() == 2)
-    })?;
-    let reader = others[0];
+    let daemons = mesh.whole()?;
+    let put = |attempt| objects::put(&daemons[0].socket, 1_000 + u64::from(attempt));
+    let (name, keepers) = objects::put_at_two_daemons(&daemons, put)?;
+    let is_keeper = |daemon: &Daemon| keepers.iter().any(|keeper| keeper.name == daemon.name);
+    let reader = daemons.iter().find(|daemon| !is_keeper(daemon)).context("all daemons are keepers")?;
+    let keepers = keepers.iter().map(|keeper| mesh.process_of(keeper)).collect::<Result<Vec<_>>>()?;
     let signal_keepers = |signal| keepers.iter().try_for_each(|keeper| kill_process(*keeper, signal));
 
     signal_keepers(Signal::STOP)?;

@@ -104,24 +104,24 @@ async fn the_content_of_a_write_that_has_lost_makes_way() -> Result<()> {
 #[test]
 fn a_value_whose_keepers_have_crashed_becomes_unknown_without_being_read() -> Result<()> {
     let models = Models::start()?;
-    let content = vec![1; 100_000];
-    models.set("prod", &content)?;
-    let mut keepers = Vec::new();
+    let mut content = Vec::new();
+    let (_, keepers) = objects::put_at_two_daemons(&models.daemons, |attempt| {
+        content = vec![attempt; 100_000];
+        models.set("prod", &content)?;
+        Ok(ObjectName::of(&content))
+    })?;
     for daemon in &models.daemons {
         // Each daemon has the value, so that it outlasts the keepers.
         wait::until_true("the value to arrive", || {
             let list = objects::output(&mut objects::command(&daemon.socket, &["value", "list", "models/*"])?)?;
             Ok(list.contains("models/prod"))
         })?;
-        if http::metric_sum(&daemon.metrics()?, "overlay_objects") > Some(0.0) {
-            keepers.push((daemon, models.mesh.process_of(daemon)?));
-        }
     }
-    ensure!(keepers.len() == 2);
+    let processes = keepers.iter().map(|keeper| models.mesh.process_of(keeper)).collect::<Result<Vec<_>>>()?;
     // Neither may hand the object over in the moment between the two crashes.
-    keepers.iter().try_for_each(|(_, process)| kill_process(*process, Signal::STOP))?;
-    keepers.iter().try_for_each(|(_, process)| kill(*process))?;
-    for (daemon, killed) in keepers {
+    processes.iter().try_for_each(|process| kill_process(*process, Signal::STOP))?;
+    processes.iter().try_for_each(|process| kill(*process))?;
+    for (daemon, killed) in keepers.into_iter().zip(processes) {
         models.mesh.wait_for_successor(daemon, killed)?;
     }
     models.expect_loss("prod", &content)

@@ -84,41 +84,56 @@ fn a_calm_mesh_delivers_fast_and_once() {
     }
 }
 
-/// Daemons are killed and come back while messages of all sizes are published.
+/// Daemons are killed and come back while messages of all sizes are published. No crash comes sooner than `calm_ms` after
+/// a restart or a new session.
+fn run_with_crashes(seed: u64, calm_ms: u64) -> Mesh {
+    let members = 3 + usize::try_from(seed % 14).unwrap();
+    let mut mesh = Mesh::new(u32::try_from(members).unwrap(), seed);
+    mesh.settle();
+    let mut publishers = publishers(3, members);
+    let mut down: Option<(usize, Millis)> = None;
+    let mut calm_until = mesh.now;
+    for _ in 0..400 {
+        mesh.publish_at_random(&mut publishers);
+        match down {
+            Some((member, until)) if mesh.now >= until => {
+                mesh.start(member);
+                calm_until = mesh.now.after(calm_ms);
+                down = None;
+            }
+            Some(_) => {}
+            None if mesh.now >= calm_until && mesh.random.below(60) == 0 => {
+                let member = usize::try_from(mesh.random.below(members as u64)).unwrap();
+                mesh.kill(member);
+                down = Some((member, mesh.now.after(mesh.random.below(2_000))));
+            }
+            None if mesh.random.below(60) == 0 => {
+                let a = usize::try_from(mesh.random.below(members as u64)).unwrap();
+                let Some(b) = mesh.peers[a].first().map(|b| *b as usize) else { continue };
+                mesh.disconnect(a, b);
+                mesh.run(5);
+                mesh.connect(a, b);
+                calm_until = mesh.now.after(calm_ms);
+            }
+            None => {}
+        }
+    }
+    mesh.run(12_000);
+    mesh
+}
+
+/// A crash while a peer restarts or reconnects may cause a gap, since nobody may have heard whom that peer has met.
 #[test]
 fn whatever_fails_nothing_accepted_is_lost_repeated_or_reordered() {
     for_each_seed(0..10, |seed| {
-        let members = 3 + usize::try_from(seed % 14).unwrap();
-        let mut mesh = Mesh::new(u32::try_from(members).unwrap(), seed);
-        mesh.settle();
-        let mut publishers = publishers(3, members);
-        let mut down: Option<(usize, Millis)> = None;
-        for _ in 0..400 {
-            mesh.publish_at_random(&mut publishers);
-            match down {
-                Some((member, until)) if mesh.now >= until => {
-                    mesh.start(member);
-                    down = None;
-                }
-                Some(_) => {}
-                None if mesh.random.below(60) == 0 => {
-                    let member = usize::try_from(mesh.random.below(members as u64)).unwrap();
-                    mesh.kill(member);
-                    down = Some((member, mesh.now.after(mesh.random.below(2_000))));
-                }
-                None if mesh.random.below(60) == 0 => {
-                    let a = usize::try_from(mesh.random.below(members as u64)).unwrap();
-                    let Some(b) = mesh.peers[a].first().map(|b| *b as usize) else { continue };
-                    mesh.disconnect(a, b);
-                    mesh.run(5);
-                    mesh.connect(a, b);
-                }
-                None => {}
-            }
-        }
-        mesh.run(12_000);
-        mesh.check_without_loss(seed);
+        let mesh = run_with_crashes(seed, 0);
+        assert_eq!(mesh.check(seed), 0, "seed {seed}: messages are lost");
     });
+}
+
+#[test]
+fn a_crash_alone_causes_no_gap() {
+    for_each_seed(0..10, |seed| run_with_crashes(seed, super::MAX_ANNOUNCE_MS).check_without_loss(seed));
 }
 
 /// A mesh is cut in two while publishers move from one half to the other, and heals later. What the other

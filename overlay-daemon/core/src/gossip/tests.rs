@@ -85,7 +85,7 @@ fn a_calm_mesh_delivers_fast_and_once() {
 }
 
 /// Daemons are killed and come back while messages of all sizes are published. No crash comes sooner than `calm_ms` after
-/// a restart or a new session.
+/// a restart.
 fn run_with_crashes(seed: u64, calm_ms: u64) -> Mesh {
     let members = 3 + usize::try_from(seed % 14).unwrap();
     let mut mesh = Mesh::new(u32::try_from(members).unwrap(), seed);
@@ -113,7 +113,6 @@ fn run_with_crashes(seed: u64, calm_ms: u64) -> Mesh {
                 mesh.disconnect(a, b);
                 mesh.run(5);
                 mesh.connect(a, b);
-                calm_until = mesh.now.after(calm_ms);
             }
             None => {}
         }
@@ -122,7 +121,7 @@ fn run_with_crashes(seed: u64, calm_ms: u64) -> Mesh {
     mesh
 }
 
-/// A crash while a peer restarts or reconnects may cause a gap, since nobody may have heard whom that peer has met.
+/// Gaps are allowed here, since a crash while a peer restarts may cause a needless one.
 #[test]
 fn whatever_fails_nothing_accepted_is_lost_repeated_or_reordered() {
     for_each_seed(0..10, |seed| {
@@ -132,7 +131,7 @@ fn whatever_fails_nothing_accepted_is_lost_repeated_or_reordered() {
 }
 
 #[test]
-fn a_crash_alone_causes_no_gap() {
+fn a_crash_while_no_peer_restarts_causes_no_gap() {
     for_each_seed(0..10, |seed| run_with_crashes(seed, super::MAX_ANNOUNCE_MS).check_without_loss(seed));
 }
 

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use bytes::{Buf, Bytes};
 use overlay_client::{ObjectName, TenantId};
 use overlay_protocol::control::json;
@@ -19,6 +19,7 @@ use serde_json::Value;
 use crate::local_mesh::Daemon;
 use crate::oap::LocalClient;
 use crate::programs;
+use crate::wait::{self, Poll};
 
 /// Writes a file whose bytes look random and differ for each size. Returns its name as an object.
 pub fn write_file(path: &Path, size: u64) -> Result<ObjectName> {
@@ -55,26 +56,35 @@ pub fn put(socket: &Path, size: u64) -> Result<ObjectName> {
     Ok(name)
 }
 
-/// Lets `put` store a new object in each attempt, until only its two keepers have one. Returns that object and its keepers.
-/// A session that is replaced during a put, as in a mesh that has just started, can leave a third daemon with a copy.
+/// Calls `put` until it has stored an object that exactly two daemons have, and returns that object and those daemons.
+/// `put` gets the number of the attempt, and must store another object each time.
+///
+/// A mesh that has just started sometimes leaves a cached copy at a third daemon, besides those of the two keepers.
 pub fn put_at_two_daemons(
     daemons: &[Daemon],
     mut put: impl FnMut(u8) -> Result<ObjectName>,
 ) -> Result<(ObjectName, Vec<&Daemon>)> {
-    for attempt in 0..=u8::MAX {
-        let name = put(attempt)?;
-        let mut holders = Vec::new();
-        for daemon in daemons {
-            let list = output(&mut command(&daemon.socket, &["list"])?)?;
-            if list.contains(&name.to_string()) {
-                holders.push(daemon);
-            }
-        }
-        if holders.len() == 2 {
-            return Ok((name, holders));
+    let mut attempts = 0..=u8::MAX;
+    wait::until("an object with exactly two copies", || {
+        let name = put(attempts.next().context("no object has had exactly two copies")?)?;
+        let holders = holders_of(name, daemons)?;
+        Ok(match holders.len() {
+            2 => Poll::Ready((name, holders)),
+            copies => Poll::Pending(format!("{copies} copies")),
+        })
+    })
+}
+
+/// The daemons that keep or cache an object.
+fn holders_of(name: ObjectName, daemons: &[Daemon]) -> Result<Vec<&Daemon>> {
+    let mut holders = Vec::new();
+    for daemon in daemons {
+        let list = output(&mut command(&daemon.socket, &["list"])?)?;
+        if list.contains(&name.to_string()) {
+            holders.push(daemon);
         }
     }
-    bail!("no object has had exactly two copies")
+    Ok(holders)
 }
 
 /// Gets an object, and checks its bytes.

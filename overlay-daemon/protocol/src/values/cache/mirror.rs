@@ -111,6 +111,11 @@ impl Mirror {
         self.entries.store()
     }
 
+    /// What it takes to remember which entries the daemon lacks.
+    pub(crate) fn index_bytes(&self) -> u64 {
+        self.entries.index_bytes()
+    }
+
     pub(crate) fn wants(&self, entry: &Entry) -> bool {
         self.interests.all().matches(entry.key())
     }

@@ -13,27 +13,18 @@
 //! 3. When the daemon has nothing more to send, `review` decides about the rest.
 
 use super::interests::Interests;
+use super::positions::Positions;
+use super::tagged_store::{Tag, TaggedStore};
+use crate::footprint::in_table;
 use crate::identity::TopicFilter;
 use crate::values::model::entry::{Entry, Kind, NEVER};
 use crate::values::model::store::Store;
 use crate::values::records::standing::Standing;
 
-/// The entries of a mirror. `store` has them all, and each of the other stores indexes some of them. `View`, which owns
-/// all mirrors of a client, limits their size in bytes.
+/// The entries of a mirror. `View`, which owns all mirrors of a client, limits their size in bytes.
 #[derive(Debug, Default)]
 pub(crate) struct MirrorEntries {
-    store: Store,
-    /// The entries that the daemon of this session has not sent, or has forgotten.
-    absent_at_daemon: Store,
-    /// Those absent entries that came from another session, such as the client's own write, after this daemon had begun
-    /// to send their keys. They may just not have reached this daemon yet: see `explain_absence`.
-    learnt_elsewhere: Store,
-    /// The values of which the daemon has sent only an earlier version. It will not say when their lifetimes end.
-    ahead_of_daemon: Store,
-    /// The watched values that the mesh has lost. They stay in `store`, so that no older version can take their place.
-    hidden: Store,
-    /// The hidden values that open watches must remove.
-    dropped: Store,
+    all: TaggedStore,
     /// How often a daemon has sent a hidden value after all. A reader that has skipped hidden values looks at them
     /// again when this number changes.
     revivals: u64,
@@ -54,7 +45,16 @@ fn has_own_lifetime(entry: &Entry) -> bool {
 
 impl MirrorEntries {
     pub(crate) fn store(&self) -> &Store {
-        &self.store
+        self.all.store()
+    }
+
+    /// The memory of the tags and of `lost`. That shares its entries, and has each in two indexes.
+    pub(crate) fn index_bytes(&self) -> u64 {
+        self.all.tag_bytes() + self.lost.len() as u64 * 2 * in_table::<(Entry, u64)>()
+    }
+
+    pub(super) fn hidden_positions(&self) -> &Positions {
+        self.all.positions(Tag::Hidden)
     }
 
     pub(crate) fn lost(&self) -> &Store {
@@ -65,12 +65,13 @@ impl MirrorEntries {
         self.revivals
     }
 
+    /// Whether an entry of the store is hidden.
     pub(crate) fn is_hidden(&self, entry: &Entry) -> bool {
-        self.hidden.contains(entry)
+        self.all.has(Tag::Hidden, entry.key_bytes())
     }
 
     pub(crate) fn is_dropped(&self, entry: &Entry) -> bool {
-        self.dropped.contains(entry)
+        self.all.has(Tag::Dropped, entry.key_bytes())
     }
 
     fn is_purged(&self, entry: &Entry) -> bool {
@@ -80,22 +81,18 @@ impl MirrorEntries {
     /// Adds an entry, unless its key has that version or a later one. Returns whether it was added.
     fn merge(&mut self, entry: &Entry, interests: &mut Interests) -> bool {
         // A daemon may keep a tombstone for longer than this mirror, and send it again.
-        if self.is_purged(entry) && !self.store.contains_key(entry.key_bytes()) {
+        if self.is_purged(entry) && !self.store().contains_key(entry.key_bytes()) {
             return false;
         }
-        let is_new = self.store.merge(entry);
+        let is_new = self.all.merge(entry);
         if is_new {
             self.handle_change(entry, interests);
         }
         is_new
     }
 
-    /// Updates the indexes for an entry that was just stored, and wakes its readers.
+    /// Updates `lost` for an entry that was just stored, and wakes its readers.
     fn handle_change(&mut self, entry: &Entry, interests: &mut Interests) {
-        self.learnt_elsewhere.remove(entry.key_bytes());
-        self.ahead_of_daemon.remove(entry.key_bytes());
-        self.hidden.remove(entry.key_bytes());
-        self.dropped.remove(entry.key_bytes());
         self.lost.remove(entry.key_bytes());
         if let Some(until_ms) = entry.lost_until_ms() {
             self.lost.insert(entry.clone());
@@ -109,17 +106,16 @@ impl MirrorEntries {
     pub(crate) fn learn(&mut self, entry: &Entry, interests: &mut Interests) {
         // An entry this old is ignored, because it may have been deleted and its tombstone purged. If it still exists,
         // this mirror's daemon sends it anyway.
-        if entry.version().unix_ms() <= self.purged_ms && !self.store.contains_key(entry.key_bytes()) {
+        if entry.version().unix_ms() <= self.purged_ms && !self.store().contains_key(entry.key_bytes()) {
             return;
         }
         let is_new = self.merge(entry, interests);
         if !is_new {
             return;
         }
-        self.absent_at_daemon.remove(entry.key_bytes());
         if entry.may_have_value() {
-            self.absent_at_daemon.insert(entry.clone());
-            self.learnt_elsewhere.insert(entry.clone());
+            self.all.tag(Tag::AbsentAtDaemon, entry.key_bytes());
+            self.all.tag(Tag::LearntElsewhere, entry.key_bytes());
         }
         if has_own_lifetime(entry) {
             self.next_review_ms = self.next_review_ms.min(entry.stamp().at_ms);
@@ -128,8 +124,8 @@ impl MirrorEntries {
 
     pub(crate) fn handle_entry(&mut self, entry: &Entry, interests: &mut Interests) {
         let key = entry.key_bytes();
-        self.absent_at_daemon.remove(key);
-        self.learnt_elsewhere.remove(key);
+        self.all.untag(Tag::AbsentAtDaemon, key);
+        self.all.untag(Tag::LearntElsewhere, key);
         let is_new = self.merge(entry, interests);
         if !is_new {
             self.compare_with_held(entry);
@@ -137,44 +133,47 @@ impl MirrorEntries {
         // A forgotten key counts as one that the daemon lacks, since the daemon will purge its tombstone. The tombstone
         // of a lost content is the exception: it stays until the key changes.
         if entry.kind() == Kind::Forgotten && !entry.is_lost_content() {
-            self.absent_at_daemon.insert(entry.clone());
+            if self.store().contains(entry) {
+                self.all.tag(Tag::AbsentAtDaemon, key);
+            }
             return;
         }
-        let was_hidden = self.hidden.remove(key).is_some();
+        let was_hidden = self.all.untag(Tag::Hidden, key);
         if was_hidden {
             // An earlier daemon lacked the key, and this one has it. For example, a partition has ended.
-            if let Some(dropped) = self.dropped.remove(key) {
-                // At the end of the store, each reader comes to it again.
-                self.store.insert(dropped);
+            let was_dropped = self.all.untag(Tag::Dropped, key);
+            if was_dropped {
+                self.all.move_to_end(key);
             }
             self.revivals += 1;
             interests.wake(entry.key());
         }
         // The tombstone of a lost content belongs in `lost` even if it is not new to the mirror. It was taken out of
         // there if an earlier daemon lacked it.
-        if entry.is_lost_content() && self.store.contains(entry) {
+        if entry.is_lost_content() && self.store().contains(entry) {
             self.handle_change(entry, interests);
         }
     }
 
     /// Notes whether the mirror has a later value than the daemon, which has sent `entry`.
     fn compare_with_held(&mut self, entry: &Entry) {
-        self.ahead_of_daemon.remove(entry.key_bytes());
-        let Some(held) = self.store.get(entry.key_bytes()) else { return };
+        self.all.untag(Tag::AheadOfDaemon, entry.key_bytes());
+        let Some(held) = self.all.store().get(entry.key_bytes()) else { return };
         if held.supersedes(entry) && !held.is_tombstone() {
-            self.ahead_of_daemon.insert(held.clone());
             self.next_review_ms = self.next_review_ms.min(held.stamp().at_ms);
+            self.all.tag(Tag::AheadOfDaemon, entry.key_bytes());
         }
     }
 
     /// Deletes the keys that a replace has left out. Only the keys that the daemon lacks are deleted here, since it
     /// sends tombstones for the keys that it has.
     pub(crate) fn handle_cutoff(&mut self, cutoff: &Entry, interests: &mut Interests) {
-        let tombstones: Vec<Entry> =
-            self.absent_at_daemon.iter().filter_map(|entry| entry.cut_off_by(cutoff)).collect();
-        for tombstone in tombstones {
-            self.absent_at_daemon.remove(tombstone.key_bytes());
-            let is_new = self.store.merge(&tombstone);
+        for position in self.all.positions(Tag::AbsentAtDaemon).clone().iter() {
+            let Some(tombstone) = self.store().at(position).and_then(|entry| entry.cut_off_by(cutoff)) else {
+                continue;
+            };
+            self.all.untag(Tag::AbsentAtDaemon, tombstone.key_bytes());
+            let is_new = self.all.merge(&tombstone);
             if is_new {
                 self.handle_change(&tombstone, interests);
             }
@@ -183,14 +182,13 @@ impl MirrorEntries {
 
     /// Forgets what the last daemon lacked. The next one sends everything again.
     pub(crate) fn handle_new_daemon(&mut self) {
-        self.absent_at_daemon = Store::default();
+        self.all.untag_all(Tag::AbsentAtDaemon);
     }
 
     /// Counts the entries of `filter` as absent until they come again. Call it when the daemon begins to send them all.
     pub(crate) fn begin_listing(&mut self, filter: &TopicFilter) {
-        for entry in self.store.matching(filter).filter(|entry| entry.may_have_value()) {
-            self.absent_at_daemon.insert(entry.clone());
-            self.learnt_elsewhere.remove(entry.key_bytes());
+        let has_any = self.all.tag_as_absent(filter);
+        if has_any {
             self.next_review_ms = 0;
         }
     }
@@ -199,37 +197,27 @@ impl MirrorEntries {
     /// kept only for the watches of that mirror.
     pub(crate) fn inherit(&mut self, earlier: &Self, filter: &TopicFilter, interests: &mut Interests) {
         self.purged_ms = self.purged_ms.max(earlier.purged_ms);
-        for entry in earlier.store.matching(filter).filter(|entry| !earlier.is_hidden(entry)) {
+        for entry in earlier.store().matching(filter).filter(|entry| !earlier.is_hidden(entry)) {
             self.merge(entry, interests);
-            if earlier.absent_at_daemon.contains(entry) {
-                self.absent_at_daemon.insert(entry.clone());
-            }
-            if earlier.ahead_of_daemon.contains(entry) {
-                self.ahead_of_daemon.insert(entry.clone());
+            for tag in [Tag::AbsentAtDaemon, Tag::AheadOfDaemon] {
+                if earlier.all.has(tag, entry.key_bytes()) && self.store().contains(entry) {
+                    self.all.tag(tag, entry.key_bytes());
+                }
             }
         }
     }
 
     /// Drops the entries of an evicted interest, except for those that another interest covers.
     pub(crate) fn evict(&mut self, filter: &TopicFilter, interests: &Interests) {
-        let unwanted = self.store.matching(filter).filter(|entry| !interests.all().matches(entry.key()));
+        let unwanted = self.store().matching(filter).filter(|entry| !interests.all().matches(entry.key()));
         for entry in unwanted.cloned().collect::<Vec<_>>() {
             self.remove(entry.key_bytes());
         }
     }
 
     fn remove(&mut self, key: &[u8]) {
-        for store in [
-            &mut self.store,
-            &mut self.absent_at_daemon,
-            &mut self.learnt_elsewhere,
-            &mut self.ahead_of_daemon,
-            &mut self.hidden,
-            &mut self.dropped,
-            &mut self.lost,
-        ] {
-            store.remove(key);
-        }
+        self.all.remove(key);
+        self.lost.remove(key);
     }
 
     /// Makes the next [`Self::review`] look at all absent entries, because the standing or the loaded interests have
@@ -242,13 +230,14 @@ impl MirrorEntries {
     pub(crate) fn review(&mut self, standing: &Standing, unix_ms: u64, interests: &mut Interests) {
         if self.next_review_ms <= unix_ms {
             self.review_lost(standing, unix_ms, interests);
-            // For an interest that is not loaded, the daemon may not have been asked yet, so its silence means nothing.
-            let absent = self.absent_at_daemon.iter().filter(|entry| interests.is_loaded(entry.key()));
-            let absent: Vec<Entry> = absent.cloned().collect();
-            for entry in &absent {
-                self.review_absent(entry, standing, unix_ms, interests);
+            for position in self.all.positions(Tag::AbsentAtDaemon).clone().iter() {
+                // For an interest that is not loaded, the daemon may not have been asked yet, so its silence means nothing.
+                let absent = self.store().at(position).filter(|entry| interests.is_loaded(entry.key()));
+                if let Some(entry) = absent.cloned() {
+                    self.review_absent(&entry, standing, unix_ms, interests);
+                }
             }
-            let expired = self.ahead_of_daemon.iter().filter(|value| value.has_expired(unix_ms));
+            let expired = self.all.with(Tag::AheadOfDaemon).filter(|value| value.has_expired(unix_ms));
             for value in expired.cloned().collect::<Vec<_>>() {
                 self.end(value.ended(Kind::Expired, value.stamp().at_ms), interests);
             }
@@ -263,15 +252,15 @@ impl MirrorEntries {
 
     /// The next time at which the mirror has to end an entry itself, because no daemon will say so.
     fn next_expiry_ms(&self) -> u64 {
-        let with_lifetime = self.absent_at_daemon.iter().filter(|entry| has_own_lifetime(entry));
-        let of_values = with_lifetime.chain(self.ahead_of_daemon.iter()).map(|entry| entry.stamp().at_ms);
+        let with_lifetime = self.all.with(Tag::AbsentAtDaemon).filter(|entry| has_own_lifetime(entry));
+        let of_values = with_lifetime.chain(self.all.with(Tag::AheadOfDaemon)).map(|entry| entry.stamp().at_ms);
         let of_lost_contents = self.lost.iter().filter_map(Entry::lost_until_ms);
         of_values.chain(of_lost_contents).min().unwrap_or(NEVER)
     }
 
     fn purge(&mut self, interests: &mut Interests) {
         // A reader that had not reached a tombstone must learn that it has missed a deletion.
-        let purged = self.store.after(0).filter(|(_, entry)| self.is_purged(entry));
+        let purged = self.store().after(0).filter(|(_, entry)| self.is_purged(entry));
         let purged: Vec<(u64, Entry)> = purged.map(|(position, entry)| (position, entry.clone())).collect();
         for (position, tombstone) in purged {
             self.remove(tombstone.key_bytes());
@@ -284,7 +273,7 @@ impl MirrorEntries {
     fn review_lost(&mut self, standing: &Standing, unix_ms: u64, interests: &mut Interests) {
         let has_expired = |entry: &Entry| entry.lost_until_ms().is_none_or(|until_ms| until_ms <= unix_ms);
         let is_gone = |entry: &Entry| {
-            self.absent_at_daemon.contains_key(entry.key_bytes())
+            self.all.has(Tag::AbsentAtDaemon, entry.key_bytes())
                 && !matches!(self.explain_absence(entry, standing, unix_ms), Absence::MayStillCome)
         };
         let has_ended = |entry: &&Entry| has_expired(entry) || is_gone(entry);
@@ -301,16 +290,12 @@ impl MirrorEntries {
 
     fn review_absent(&mut self, entry: &Entry, standing: &Standing, unix_ms: u64, interests: &mut Interests) {
         let key = entry.key_bytes();
-        if !self.store.contains(entry) {
-            self.absent_at_daemon.remove(key);
-            return;
-        }
         match self.explain_absence(entry, standing, unix_ms) {
             Absence::Expired => self.end(entry.ended(Kind::Expired, entry.stamp().at_ms), interests),
             Absence::Deleted => self.end(entry.ended(Kind::Deleted, unix_ms), interests),
             Absence::MayStillCome => {}
             Absence::Forgotten if interests.is_watched(entry.key()) => {
-                self.hidden.merge(entry);
+                self.all.tag(Tag::Hidden, key);
                 // A full daemon may lack a key that the mesh still has.
                 if standing.source_of(entry).is_none() && !standing.is_full {
                     self.drop_from_watches(entry, interests);
@@ -322,9 +307,9 @@ impl MirrorEntries {
 
     /// Moves a hidden value to the end of the store, where each reader comes to it again, and removes its key.
     fn drop_from_watches(&mut self, entry: &Entry, interests: &mut Interests) {
-        let is_new = self.dropped.merge(entry);
-        if is_new {
-            self.store.insert(entry.clone());
+        if !self.is_dropped(entry) {
+            self.all.tag(Tag::Dropped, entry.key_bytes());
+            self.all.move_to_end(entry.key_bytes());
             interests.wake(entry.key());
         }
     }
@@ -342,7 +327,7 @@ impl MirrorEntries {
         // The daemon was following this key already, and would have sent a deletion. So the entry may still come even
         // if it is older than a purge. That happens in the client's own slow replace, whose values get the time at
         // which the replace began.
-        if self.learnt_elsewhere.contains_key(entry.key_bytes()) && standing.remembers(entry) {
+        if self.all.has(Tag::LearntElsewhere, entry.key_bytes()) && standing.remembers(entry) {
             return Absence::MayStillCome;
         }
         if standing.proves_deletion(entry) {
@@ -356,8 +341,7 @@ impl MirrorEntries {
 
     /// Replaces an entry that the daemon lacks with its tombstone.
     fn end(&mut self, tombstone: Entry, interests: &mut Interests) {
-        self.absent_at_daemon.remove(tombstone.key_bytes());
-        self.store.insert(tombstone.clone());
+        self.all.insert(tombstone.clone());
         self.handle_change(&tombstone, interests);
     }
 }

@@ -18,11 +18,14 @@
 //! | `state` | The answers and changes that an application gets, and how far it can trust them |
 //! | `interests` | Decides which interests a mirror holds, and which it evicts |
 //! | `selection` | Tells the daemon about the interests, and tracks which are loaded |
+//! | `positions`, `tagged_store` | Remember a fact about an entry in one bit |
 //! | `mirror_entries` | Stores the entries, and decides what becomes of those that the daemon lacks |
 //! | `mirror` | Combines these parts, and keeps them from one session and daemon to the next |
 
 pub(super) mod state;
 pub(super) mod interests;
 pub(super) mod selection;
+mod positions;
+mod tagged_store;
 mod mirror_entries;
 pub(super) mod mirror;

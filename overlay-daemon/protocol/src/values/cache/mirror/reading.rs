@@ -13,6 +13,7 @@ use crate::config::Values;
 use crate::identity::TopicFilter;
 use crate::time::{Millis, Time};
 use crate::values::cache::interests::{Interest, LoadState, MAX_WATCHED_KEYS, ReadError, ReaderId};
+use crate::values::cache::positions::Positions;
 use crate::values::cache::state::{Answer, Change, State};
 use crate::values::model::cursor::StoreCursor;
 use crate::values::model::entry::{Entry, Kind};
@@ -27,7 +28,7 @@ pub struct Reader {
     /// How far the reader has read the mirror. None until a daemon has begun to send its keys.
     cursor: Option<StoreCursor>,
     /// The hidden values that it was not given, apart from dropped ones. It gets them if a daemon sends them after all.
-    skipped: Vec<Entry>,
+    skipped: Positions,
     /// The mirror's count of revivals when `skipped` was last checked. While that count stays, no check is needed.
     seen_revivals: u64,
     last_state: Option<State>,
@@ -38,6 +39,12 @@ impl Reader {
     #[must_use]
     pub fn id(&self) -> ReaderId {
         self.id
+    }
+
+    /// The memory that it takes besides its keys.
+    #[must_use]
+    pub fn footprint(&self) -> usize {
+        usize::try_from(self.skipped.footprint()).unwrap_or(usize::MAX)
     }
 
     /// What it watches.
@@ -68,7 +75,7 @@ impl Mirror {
         }
         self.handle_use(now);
         self.interests.open(id, &keys);
-        Some(Reader { id, keys, cursor: None, skipped: Vec::new(), seen_revivals: 0, last_state: None })
+        Some(Reader { id, keys, cursor: None, skipped: Positions::default(), seen_revivals: 0, last_state: None })
     }
 
     /// Ends a reader. Its keys stay for a while, as if they had been read, unless the mirror then has too many
@@ -214,9 +221,12 @@ impl Mirror {
         if reader.cursor.is_none() && self.has_begun(reader) {
             reader.cursor = Some(StoreCursor::new(&reader.keys, self.store()));
         }
-        let mut changes = self.take_revived(reader);
+        let mut changes = Vec::new();
+        let mut bytes = self.take_revived(reader, max_bytes as u64, &mut changes);
+        if reader.seen_revivals != self.entries.revivals() {
+            return Ok(changes);
+        }
         let mut has_read_all = true;
-        let mut bytes = 0;
         if let Some(cursor) = &mut reader.cursor {
             has_read_all = cursor.read(self.store(), |entry| {
                 if bytes >= max_bytes as u64 {
@@ -228,7 +238,9 @@ impl Mirror {
                     bytes += entry.memory();
                     changes.push(Change::Entry(entry.ended(Kind::Forgotten, entry.stamp().at_ms)));
                 } else if self.entries.is_hidden(entry) {
-                    reader.skipped.push(entry.clone());
+                    if let Some(position) = self.store().position_of(entry.key_bytes()) {
+                        reader.skipped.insert(position);
+                    }
                 } else if entry.kind() != Kind::Forgotten {
                     bytes += entry.memory();
                     changes.push(Change::Entry(entry.clone()));
@@ -246,22 +258,32 @@ impl Mirror {
         Ok(changes)
     }
 
-    /// The values that a reader has skipped as hidden, and that a daemon has sent since.
-    fn take_revived(&self, reader: &mut Reader) -> Vec<Change> {
-        let mut revived = Vec::new();
+    /// Adds about `max_bytes` of the values that a reader has skipped as hidden, and that a daemon has sent since. Returns
+    /// their bytes. The reader has seen all revivals only if none is left.
+    fn take_revived(&self, reader: &mut Reader, max_bytes: u64, changes: &mut Vec<Change>) -> u64 {
         if reader.seen_revivals == self.entries.revivals() {
-            return revived;
+            return 0;
         }
-        reader.seen_revivals = self.entries.revivals();
+        let mut bytes = 0;
+        let mut taken = Positions::default();
         // The cursor has passed these entries, and a revival does not move them, so they are delivered here. If an
         // entry has been replaced meanwhile, the cursor delivers its successor.
-        for entry in std::mem::take(&mut reader.skipped) {
-            if self.entries.is_hidden(&entry) {
-                reader.skipped.push(entry);
-            } else if !entry.is_tombstone() && self.store().contains(&entry) {
-                revived.push(Change::Entry(entry));
+        for position in reader.skipped.difference(self.entries.hidden_positions()) {
+            if bytes >= max_bytes {
+                break;
+            }
+            taken.insert(position);
+            if let Some(entry) = self.store().at(position).filter(|entry| !entry.is_tombstone()) {
+                bytes += entry.memory();
+                changes.push(Change::Entry(entry.clone()));
             }
         }
-        revived
+        for position in taken.iter() {
+            reader.skipped.remove(position);
+        }
+        if bytes < max_bytes {
+            reader.seen_revivals = self.entries.revivals();
+        }
+        bytes
     }
 }

@@ -131,7 +131,15 @@ fn be32(buf: &[u8], at: usize) -> Option<u32> {
 /// # Errors
 /// [`decode`] would reject the frame.
 pub fn header(frame: &Frame) -> Result<[u8; HEADER_LEN], FrameError> {
-    let whole = frame.wire_len();
+    header_with_tail(frame, 0)
+}
+
+/// Like [`header`], for a frame whose payload goes on with `tail_bytes` that the writer has in another buffer.
+///
+/// # Errors
+/// As [`header`].
+pub fn header_with_tail(frame: &Frame, tail_bytes: usize) -> Result<[u8; HEADER_LEN], FrameError> {
+    let whole = frame.wire_len() + tail_bytes;
     let len = u32::try_from(whole).unwrap_or(u32::MAX);
     if whole > MAX_FRAME_BYTES {
         return Err(FrameError::TooLarge(len));

@@ -6,7 +6,7 @@
 //! | `pool` | the sessions that wait for the next request |
 //! | `attempts`, `tunnel`, `endpoint` | connecting to a daemon, directly or through a sidecar |
 
-mod send_queue;
+pub(crate) mod send_queue;
 pub(super) mod session;
 pub(super) mod pool;
 pub(super) mod attempts;

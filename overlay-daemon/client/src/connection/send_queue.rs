@@ -18,6 +18,19 @@ const MAX_BYTES: usize = HIGH_WATER_BYTES + MAX_MESSAGE_BYTES + CHUNK_BYTES;
 /// Maximum number of buffers in one vectored write.
 const MAX_SLICES: usize = 128;
 
+/// The payload of a frame in two buffers. A record that ends with the caller's bytes thus needs no copy of them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SplitPayload {
+    pub(crate) head: Bytes,
+    pub(crate) tail: Bytes,
+}
+
+impl From<Bytes> for SplitPayload {
+    fn from(head: Bytes) -> Self {
+        Self { head, tail: Bytes::new() }
+    }
+}
+
 /// A bounded queue of encoded frames. A frame that does not fit is an error: callers ask
 /// [`Self::has_room`] before each message.
 #[derive(Debug, Default)]
@@ -32,13 +45,19 @@ pub(super) struct SendQueue {
 
 impl SendQueue {
     pub(crate) fn push(&mut self, frame: &Frame) -> Result<(), SessionError> {
-        let header =
-            codec::header(frame).map_err(|_| SessionError::Protocol("a frame to send exceeds the limit of 1 MiB"))?;
-        if self.bytes + frame.wire_len() > MAX_BYTES {
+        self.push_with_tail(frame, Bytes::new())
+    }
+
+    /// Queues a frame whose payload goes on with `tail`.
+    pub(crate) fn push_with_tail(&mut self, frame: &Frame, tail: Bytes) -> Result<(), SessionError> {
+        let header = codec::header_with_tail(frame, tail.len())
+            .map_err(|_| SessionError::Protocol("a frame to send exceeds the limit of 1 MiB"))?;
+        let bytes = frame.wire_len() + tail.len();
+        if self.bytes + bytes > MAX_BYTES {
             return Err(SessionError::Protocol("the daemon does not read what is sent to it"));
         }
-        self.bytes += frame.wire_len();
-        let buffers = [Bytes::copy_from_slice(&header), frame.cap.clone(), frame.payload.clone()];
+        self.bytes += bytes;
+        let buffers = [Bytes::copy_from_slice(&header), frame.cap.clone(), frame.payload.clone(), tail];
         self.buffers.extend(buffers.into_iter().filter(|buffer| !buffer.is_empty()));
         Ok(())
     }

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, Wr
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::send_queue::SendQueue;
+use super::send_queue::{SendQueue, SplitPayload};
 use crate::error::{Rejection, SessionError};
 use crate::timeouts;
 
@@ -243,7 +243,17 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     /// # Errors
     /// The queue is full. Ask [`Self::has_room`] before each message.
     pub fn send(&mut self, stream: StreamId, flags: Flags, payload: Bytes) -> Result<(), SessionError> {
-        self.send_queue.push(&Frame::new(flags, stream.app, stream.tenant, stream.corr_id, payload))
+        self.send_split(stream, flags, payload.into())
+    }
+
+    pub(crate) fn send_split(
+        &mut self,
+        stream: StreamId,
+        flags: Flags,
+        payload: SplitPayload,
+    ) -> Result<(), SessionError> {
+        let frame = Frame::new(flags, stream.app, stream.tenant, stream.corr_id, payload.head);
+        self.send_queue.push_with_tail(&frame, payload.tail)
     }
 
     /// Queues the END of `stream`. Nobody needs to wait for its answer.

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::handle::Objects;
 use super::types::{ObjectError, Room};
+use crate::connection::send_queue::SplitPayload;
 use crate::connection::session::{AnySession, StreamId};
 use crate::error::{Rejection, SessionError, check_status};
 use crate::retry::{Retryable, backoff, retry};
@@ -54,6 +55,12 @@ pub(super) struct Request {
 impl Request {
     pub(super) fn send(&mut self, record: &ObjectRecord) -> Result<(), SessionError> {
         self.session.send(self.stream, Flags::REQ, record.encode())
+    }
+
+    /// Sends a piece of an object. An upload keeps its first pieces, so they are not copied.
+    pub(super) fn send_data(&mut self, piece: Bytes) -> Result<(), SessionError> {
+        let head = ObjectRecord::Data(Bytes::new()).encode();
+        self.session.send_split(self.stream, Flags::REQ, SplitPayload { head, tail: piece })
     }
 
     /// The next record of the daemon. Cancel safe.

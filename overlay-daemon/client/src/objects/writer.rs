@@ -181,7 +181,7 @@ impl<S: AsyncRead + Unpin> Upload<S> {
     ) -> Result<Option<ObjectName>, ObjectError> {
         let mut sent = 0;
         for piece in self.kept.iter().flatten() {
-            request.send(&ObjectRecord::Data(piece.clone()))?; // the first credit covers them
+            request.send_data(piece.clone())?; // the first credit covers them
             sent += 1;
         }
         while !self.has_ended {
@@ -208,7 +208,7 @@ impl<S: AsyncRead + Unpin> Upload<S> {
                 if let Some(kept) = &mut self.kept {
                     kept.push(piece.clone());
                 }
-                request.send(&ObjectRecord::Data(piece))?;
+                request.send_data(piece)?;
                 sent += 1;
             }
         }

@@ -8,6 +8,7 @@ use overlay_protocol::identity::Topic;
 use overlay_protocol::message::MAX_HEADERS_BYTES;
 use overlay_protocol::record::{Publish, split_chunks};
 
+use crate::connection::send_queue::SplitPayload;
 use crate::error::PublishError;
 
 /// What an application says about a message, such as its `content-type`. Names are in lower case.
@@ -98,17 +99,20 @@ impl Content {
     }
 
     /// The records that publish it as message `number`, one for each frame.
-    pub(crate) fn records(&self, number: u64) -> Vec<Bytes> {
+    pub(crate) fn records(&self, number: u64) -> Vec<SplitPayload> {
         let headers = self.headers.clone();
         let payload = &self.payload;
         if !self.is_large() {
-            return vec![Publish::Message { number, headers, payload: payload.clone() }.encode()];
+            return vec![Publish::Message { number, headers, payload: payload.clone() }.encode().into()];
         }
         let hash = blake3::hash(payload).into();
         let size = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         let begin = Publish::Begin { number, headers, size, hash };
-        let chunks = split_chunks(payload, hash).map(|chunk| Publish::Chunk(chunk).encode());
-        std::iter::once(begin.encode()).chain(chunks).collect()
+        let chunks = split_chunks(payload, hash).map(|mut chunk| {
+            let tail = std::mem::take(&mut chunk.bytes);
+            SplitPayload { head: Publish::Chunk(chunk).encode(), tail }
+        });
+        std::iter::once(begin.encode().into()).chain(chunks).collect()
     }
 }
 
@@ -119,7 +123,7 @@ mod tests {
     #[test]
     fn the_size_decides_on_the_records() {
         let message = |size| OutgoingMessage::new("news".parse().unwrap(), vec![1; size]);
-        let kinds = |size| message(size).content().unwrap().records(1).iter().map(|r| r[0]).collect::<Vec<_>>();
+        let kinds = |size| message(size).content().unwrap().records(1).iter().map(|r| r.head[0]).collect::<Vec<_>>();
         assert_eq!(kinds(0), [0]);
         assert_eq!(kinds(CHUNK_BYTES), [0]);
         assert_eq!(kinds(CHUNK_BYTES + 1), [1, 2, 2]);

@@ -6,8 +6,9 @@
 //! But a rejection waits for the answers to earlier messages, and a window does not. So behind such messages, the probe
 //! includes the first chunk: the window then shows whether the daemon has kept it.
 
-use bytes::Bytes;
 use overlay_protocol::frame::{CHUNK_BYTES, MAX_MESSAGE_BYTES};
+
+use crate::connection::send_queue::SplitPayload;
 
 /// The code of the answer to ACK_REQ.
 pub(super) const WINDOW_CODE: u16 = 206;
@@ -20,17 +21,17 @@ pub(super) enum Probe {
         windows_due: usize,
         /// The last window of a daemon that has admitted the message.
         expected_window: usize,
-        rest: Vec<Bytes>,
+        rest: Vec<SplitPayload>,
     },
     /// These records are to be sent.
-    Admitted(Vec<Bytes>),
+    Admitted(Vec<SplitPayload>),
     /// The rejection has yet to arrive.
     Refused,
 }
 
 impl Probe {
     /// Leaves only the probe in the `records` of a large message. `inflight` earlier messages lack their answers.
-    pub(super) fn split_off(records: &mut Vec<Bytes>, inflight: usize) -> Self {
+    pub(super) fn split_off(records: &mut Vec<SplitPayload>, inflight: usize) -> Self {
         let chunks = inflight.min(1);
         let rest = records.split_off(records.len().min(1 + chunks));
         Self::Sent { windows_due: records.len(), expected_window: MAX_MESSAGE_BYTES - chunks * CHUNK_BYTES, rest }

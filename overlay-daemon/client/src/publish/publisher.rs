@@ -454,15 +454,17 @@ impl Publisher {
             None => return Ok(false),
             Some(Transmit::Message(stream, records)) => {
                 *inflight += 1;
-                records.into_iter().try_for_each(|record| session.send(stream, Flags::REQ, record))?;
+                records.into_iter().try_for_each(|record| session.send_split(stream, Flags::REQ, record))?;
             }
             Some(Transmit::Probe(stream, records)) => {
                 *inflight += 1;
                 self.last_probe = Some(key.clone());
-                records.into_iter().try_for_each(|record| session.send(stream, Flags::REQ | Flags::ACK_REQ, record))?;
+                records
+                    .into_iter()
+                    .try_for_each(|record| session.send_split(stream, Flags::REQ | Flags::ACK_REQ, record))?;
             }
             Some(Transmit::Chunks(stream, records)) => {
-                records.into_iter().try_for_each(|record| session.send(stream, Flags::REQ, record))?;
+                records.into_iter().try_for_each(|record| session.send_split(stream, Flags::REQ, record))?;
             }
             Some(Transmit::Close(stream)) => {
                 self.streams.remove(&stream.number());

@@ -6,7 +6,6 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::Bytes;
 use overlay_protocol::control::{LastMessage, Operation};
 use overlay_protocol::frame::{Flags, Frame};
 use overlay_protocol::identity::Topic;
@@ -18,6 +17,7 @@ use super::backlog::Ticket;
 use super::message::Content;
 use super::probe::{Probe, WINDOW_CODE};
 use super::throttle::is_debt;
+use crate::connection::send_queue::SplitPayload;
 use crate::connection::session::StreamId;
 use crate::error::{PublishError, Rejection, SessionError};
 use crate::token::Token;
@@ -101,11 +101,11 @@ pub(super) enum Transmit {
     /// The START of a stream. Tell [`TopicQueue::handle_opened`] its number.
     Open(Token, Operation),
     /// A message, in one or more records.
-    Message(StreamId, Vec<Bytes>),
+    Message(StreamId, Vec<SplitPayload>),
     /// The first records of a message, each with ACK_REQ.
-    Probe(StreamId, Vec<Bytes>),
+    Probe(StreamId, Vec<SplitPayload>),
     /// The other records of that message.
-    Chunks(StreamId, Vec<Bytes>),
+    Chunks(StreamId, Vec<SplitPayload>),
     /// The END of a stream.
     Close(StreamId),
 }

@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use bytes::Bytes;
 use overlay_protocol::frame::AppProto;
 use overlay_protocol::identity::TenantId;
 use overlay_protocol::status::{self, Status};
@@ -76,7 +77,7 @@ impl Test {
     fn sent(&mut self) -> Vec<(u64, String)> {
         let mut sent = Vec::new();
         while let Some(Transmit::Message(_, records)) = self.transmit() {
-            let record = &records[0];
+            let record = &records[0].head;
             let number = u64::from_be_bytes(record[1..9].try_into().unwrap());
             sent.push((number, String::from_utf8(record[11..].to_vec()).unwrap()));
         }

@@ -11,11 +11,18 @@
 use overlay_service::budget::Allocator;
 
 /// The allocator that `main.rs` chooses, for the sidecar's budget.
-pub(crate) const OF_PROGRAM: Allocator = if cfg!(feature = "jemalloc") {
-    Allocator::Returning { start: || start_background_thread().is_ok() }
-} else {
-    Allocator::Keeping
-};
+#[cfg(feature = "jemalloc")]
+pub(crate) const OF_PROGRAM: Allocator =
+    Allocator::Returning { start: || start_background_thread().is_ok(), allocated };
+#[cfg(not(feature = "jemalloc"))]
+pub(crate) const OF_PROGRAM: Allocator = Allocator::Keeping;
+
+#[cfg(feature = "jemalloc")]
+fn allocated() -> Option<u64> {
+    // jemalloc updates its statistics only for a new epoch.
+    tikv_jemalloc_ctl::epoch::advance().ok()?;
+    Some(tikv_jemalloc_ctl::stats::allocated::read().ok()? as u64)
+}
 
 /// Starts jemalloc's background thread, which returns free memory even while the daemon allocates
 /// nothing. Call this after `confine::apply`: threads that exist before it are not confined.

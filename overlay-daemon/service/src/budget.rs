@@ -1,32 +1,41 @@
 //! One budget for everything in a process that grows with its clients or their data.
 //!
-//! Whoever holds memory counts it, for as long as it does. That count is the bound. As a last defence against what nobody
-//! counts, the budget also measures the process, and adds what it finds beyond the count. As that sum rises, the process
-//! gives up one thing after another:
+//! Whoever holds memory counts it, for as long as it does. Since a count can be wrong, the budget also asks the allocator
+//! and the kernel. The *sum* is the highest of the three figures. As it rises, the process gives up one thing after another:
 //!
 //! | When | What happens |
 //! | --- | --- |
 //! | The sum is above 3/4 of the limit. | Buffers that only make it faster stop growing: see [`Budget::buffer_allowance`] and [`Budget::is_congested`]. |
 //! | The sum is near the limit. | New work is refused, in the order of its [`Priority`]. Some work first evicts caches, if that makes it fit. |
 //! | The sum is above the limit. | [Large steps wait](Budget::await_allocator) until the allocator has returned its free memory. |
-//! | The count alone is above the limit. | Admitted work has grown, or the limit was lowered. Caches are evicted, and connections whose clients don't read are closed. |
+//! | The count is above the limit. | Admitted work has grown, or the limit was lowered. Caches are evicted, and connections whose clients don't read are closed. |
+//! | What the process [really holds](Budget::held) is above the limit. | The same, and then the largest work is ended: see `shedding`. |
 
 mod cgroup;
 mod gauge;
+mod heap;
 mod stalls;
+mod work;
+mod shedding;
 mod tally;
+mod shortage;
 
+use std::convert::Infallible;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-pub use gauge::Allocator;
 use gauge::{Count, Gauge, budget_in};
+pub use heap::Allocator;
+use heap::Heap;
 use overlay_sync::{ByteCounter, CountedBytes};
+pub use shedding::Shed;
+use shedding::Shedding;
+pub use shortage::LIMIT_SETTING;
+use shortage::Shortage;
 pub(crate) use stalls::Stall;
 use stalls::Stalls;
-use tally::Tally;
 use tokio::time::{Instant, sleep};
 
 use crate::stderr::print_line;
@@ -43,6 +52,14 @@ const CLOSE_TIME: Duration = Duration::from_millis(1);
 const RETURN_TIME: Duration = Duration::from_secs(5);
 /// How often a waiting step measures again.
 const RETURN_INTERVAL: Duration = Duration::from_millis(25);
+/// What a process without clients has allocated. The budget leaves that out.
+const IDLE_HEAP_BYTES: u64 = 1 << 20;
+/// The kernel's objects for a socket: the socket itself, its inode, dentry and file, and its entry in epoll.
+const SOCKET_OBJECT_BYTES: usize = 4 << 10;
+/// A count is an estimate. So it ends the work of clients that read only if it exceeds the budget by more than this.
+pub const TOLERATED_OVERDRAFT: u64 = 1 << 20;
+/// With the feature `undercount`, all work holds this multiple of what the budget believes.
+const UNDERCOUNT: u64 = if cfg!(feature = "undercount") { 4 } else { 1 };
 /// Stands for no limit in an atomic.
 const NO_LIMIT: u64 = u64::MAX;
 
@@ -82,8 +99,16 @@ pub trait Caches: Send + Sync {
     /// Frees about `bytes`, as far as it can.
     fn evict(&self, bytes: u64);
 
+    /// Frees about `bytes` of what open work uses, and can get again. Only an overdrawn budget asks for that.
+    fn evict_in_use(&self, _bytes: u64) {}
+
     /// Frees what costs next to nothing to lose, such as expired entries. Any work may ask for that.
     fn evict_expendable(&self) {}
+
+    /// What a pass over the largest cache may allocate. Such a pass is a single step, so the budget keeps this free.
+    fn pass_bytes(&self) -> usize {
+        0
+    }
 
     /// Adapts the caches to new limits.
     fn handle_limits(&self, _limits: Option<Limits>) {}
@@ -112,24 +137,31 @@ pub struct Budget {
     counter: ByteCounter,
     /// The part of the counter that the buffers of sockets may take.
     socket_buffers: ByteCounter,
+    /// The part of the counter that the kernel's objects for sockets take.
+    socket_objects: ByteCounter,
+    /// What is allocated, and not written yet.
+    untouched: ByteCounter,
     limit: AtomicU64,
     process_limit: AtomicU64,
     /// None if the limit is fixed, and nothing is measured.
     measuring: Option<Mutex<Measuring>>,
-    /// What the last measurement has found beyond the count.
+    /// What the kernel charged beyond the count at the last measurement.
     uncounted: AtomicU64,
+    /// What the process held at the last reading of the allocator, less the count at that time.
+    held_beyond_count: AtomicI64,
     /// Whether the last large step has waited in vain. Further ones don't wait until the measurement has fallen.
     has_waited_in_vain: AtomicBool,
     caches: Box<dyn Caches>,
     stalls: Stalls,
-    refusals: Tally,
-    disconnects: Tally,
+    shedding: Shedding,
+    shortage: Shortage,
 }
 
 struct Measuring {
     gauge: Gauge,
-    /// Adds what is uncounted to the counter, so that all its users see that.
-    uncounted: CountedBytes,
+    heap: Heap,
+    /// See [`Caches::pass_bytes`].
+    pass_memory: CountedBytes,
 }
 
 /// A budget without a limit.
@@ -145,50 +177,91 @@ impl Budget {
         Self {
             counter,
             socket_buffers: ByteCounter::default(),
+            socket_objects: ByteCounter::default(),
+            untouched: ByteCounter::default(),
             limit: AtomicU64::new(limit),
             process_limit: AtomicU64::new(NO_LIMIT),
             measuring: None,
             uncounted: AtomicU64::new(0),
+            held_beyond_count: AtomicI64::new(-TOLERATED_OVERDRAFT.cast_signed()),
             has_waited_in_vain: AtomicBool::new(false),
             caches: Box::new(caches),
             stalls: Stalls::default(),
-            refusals: Tally::default(),
-            disconnects: Tally::default(),
+            shedding: Shedding::default(),
+            shortage: Shortage::default(),
         }
     }
 
     /// The budget of this process. It follows the limit of its cgroup, or `max_limit` if that is lower.
+    ///
+    /// Await [`Self::run`] for as long as it is in use.
     pub fn of_process(
         counter: ByteCounter,
         max_limit: Option<u64>,
         allocator: Allocator,
         caches: impl Caches + 'static,
     ) -> Self {
-        let measuring =
-            Measuring { gauge: Gauge::new(max_limit, allocator, Instant::now()), uncounted: counter.count(0) };
+        let now = Instant::now();
+        let gauge = Gauge::new(max_limit, allocator, now);
+        let measuring = Measuring { gauge, heap: Heap::new(allocator, now), pass_memory: counter.count(0) };
         let budget = Self { measuring: Some(Mutex::new(measuring)), ..Self::fixed(counter, NO_LIMIT, caches) };
         budget.refresh();
         budget
     }
 
+    /// Frees memory for the steps that wait for room, and logs the end of each shortage.
+    pub async fn run(&self) -> Infallible {
+        tokio::select! {
+            never = self.shed() => never,
+            never = self.log_recoveries() => never,
+        }
+    }
+
+    fn measuring(&self) -> Option<MutexGuard<'_, Measuring>> {
+        Some(self.measuring.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
     /// Reads the limit and measures the process, as far as that is due. Each decision about new work does that first.
     pub fn refresh(&self) {
-        let Some(measuring) = &self.measuring else { return };
-        let mut measuring = measuring.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(mut measuring) = self.measuring() else { return };
         let now = Instant::now();
         let process_limit = measuring.gauge.limit(now);
         if process_limit != self.process_limit() {
             self.handle_process_limit(process_limit);
         }
-        let count = Count { total: self.counted(), socket_buffers: self.socket_buffers.total() };
-        let uncounted = match self.limit() {
-            Some(limit) => measuring.gauge.measure(count, limit, now),
-            None => Some(0),
+        let Some(limit) = self.limit() else {
+            self.uncounted.store(0, Ordering::Relaxed);
+            return;
         };
-        if let Some(uncounted) = uncounted {
-            measuring.uncounted.set(usize::try_from(uncounted).unwrap_or(usize::MAX));
-            self.uncounted.store(uncounted, Ordering::Relaxed);
+        let count = Count { total: self.counter.total(), socket_buffers: self.socket_buffers.total() };
+        if let Some(taken) = measuring.gauge.measure(count, limit, now) {
+            self.uncounted.store(taken.saturating_sub(self.counted()), Ordering::Relaxed);
         }
+        if measuring.heap.is_due(now) {
+            self.read_heap(&mut measuring, limit, now);
+        }
+    }
+
+    /// Asks the allocator, and updates [`Self::held`].
+    fn read_heap(&self, measuring: &mut Measuring, limit: u64, now: Instant) {
+        let pass_bytes = self.caches.pass_bytes();
+        measuring.pass_memory.set(pass_bytes);
+        if let Some(allocated) = measuring.heap.read() {
+            // An unwritten buffer takes no memory, unless the allocator has given it pages that were resident already.
+            let written = allocated.saturating_sub(self.untouched.total());
+            let heap = measuring.gauge.resident().clamp(written, allocated);
+            let sockets = self.socket_buffers.total() + self.socket_objects.total();
+            let held = heap.saturating_sub(IDLE_HEAP_BYTES) + sockets + pass_bytes as u64;
+            self.held_beyond_count.store(held.cast_signed() - self.counted().cast_signed(), Ordering::Relaxed);
+        }
+        measuring.heap.handle_read(limit.saturating_sub(self.held()), now);
+    }
+
+    /// What the process really holds, or may hold at any moment: its allocations, its sockets with full buffers, and one
+    /// pass over a cache. Between two readings of the allocator, and with one that doesn't tell, it follows the count.
+    #[must_use]
+    pub fn held(&self) -> u64 {
+        self.counted().saturating_add_signed(self.held_beyond_count.load(Ordering::Relaxed))
     }
 
     fn handle_process_limit(&self, process_limit: Option<u64>) {
@@ -208,20 +281,26 @@ impl Budget {
         }
     }
 
-    /// The sum, for what counts its memory itself.
+    /// The count, for what counts its memory itself.
     #[must_use]
     pub fn counter(&self) -> &ByteCounter {
         &self.counter
     }
 
-    /// The part of the sum that only a measurement has found.
+    /// What work has declared.
     #[must_use]
-    pub fn uncounted(&self) -> u64 {
-        self.uncounted.load(Ordering::Relaxed)
+    pub fn counted(&self) -> u64 {
+        self.counter.total() / UNDERCOUNT
     }
 
-    fn counted(&self) -> u64 {
-        self.counter.total().saturating_sub(self.uncounted())
+    /// The highest of the count, what the kernel charges, and what the process holds.
+    #[must_use]
+    pub fn sum(&self) -> u64 {
+        self.held().max(self.counted() + self.uncounted())
+    }
+
+    fn uncounted(&self) -> u64 {
+        self.uncounted.load(Ordering::Relaxed)
     }
 
     /// The limit of the sum, in bytes.
@@ -246,6 +325,17 @@ impl Budget {
     #[must_use]
     pub fn mark_socket_buffers(&self, bytes: usize) -> CountedBytes {
         self.socket_buffers.count(bytes)
+    }
+
+    /// Notes that some counted bytes are for the kernel's objects of one socket.
+    pub(crate) fn mark_socket(&self) -> CountedBytes {
+        self.socket_objects.count(SOCKET_OBJECT_BYTES)
+    }
+
+    /// Notes that the end of a large buffer is allocated, and not written yet.
+    #[must_use]
+    pub fn mark_untouched(&self, bytes: usize) -> CountedBytes {
+        self.untouched.count(bytes)
     }
 
     /// Whether `bytes` more fit, or would after [`Self::evict_to_fit`].
@@ -291,16 +381,7 @@ impl Budget {
 
     fn shortfall(&self, priority: Priority, bytes: usize) -> u64 {
         let Some(limit) = self.limit() else { return 0 };
-        (self.counter.total() + bytes as u64).saturating_sub(priority.threshold(limit))
-    }
-
-    /// By how many bytes the process must shrink, beyond what the caches could free.
-    #[must_use]
-    pub fn overdraft(&self) -> u64 {
-        match self.excess() {
-            0 => 0,
-            excess => excess.saturating_sub(self.caches.evictable_bytes(excess)),
-        }
+        (self.sum() + bytes as u64).saturating_sub(priority.threshold(limit))
     }
 
     /// By how many bytes the count exceeds the limit. It calls no cache, so a locked cache may ask.
@@ -312,14 +393,14 @@ impl Budget {
     /// Whether the sum is above the limit, and a part of it may be free memory that the allocator still holds.
     fn lacks_room_for_step(&self) -> bool {
         self.refresh();
-        self.uncounted() > 0 && self.limit().is_some_and(|limit| self.counter.total() > limit)
+        self.uncounted() > 0 && self.limit().is_some_and(|limit| self.counted() + self.uncounted() > limit)
     }
 
     /// By how many bytes the buffers that only make the process faster may grow. If it is negative, they should shrink.
     #[must_use]
     pub fn buffer_allowance(&self) -> isize {
         let signed = |bytes| isize::try_from(bytes).unwrap_or(isize::MAX);
-        self.limit().map_or(isize::MAX, |limit| signed(limit / 4 * 3) - signed(self.counter.total()))
+        self.limit().map_or(isize::MAX, |limit| signed(limit / 4 * 3) - signed(self.sum()))
     }
 
     /// Whether responses should be made and written in small parts, one at a time: buffers may not grow, and many clients
@@ -371,39 +452,6 @@ impl Budget {
             sleep(RETURN_INTERVAL).await;
         }
         self.has_waited_in_vain.store(false, Ordering::Relaxed);
-    }
-
-    /// Counts new work that was refused for lack of memory.
-    pub fn count_refusal(&self) {
-        if let Some(total) = self.refusals.add(1, Instant::now()) {
-            self.warn("has no room, so new work is refused", total);
-        }
-    }
-
-    /// Counts responses that were ended to free memory.
-    pub fn count_disconnects(&self, count: u64) {
-        if let Some(total) = self.disconnects.add(count, Instant::now()) {
-            self.warn("is exceeded, so open responses are ended", total);
-        }
-    }
-
-    fn warn(&self, event: &str, total: u64) {
-        let mib = self.limit().unwrap_or_default() >> 20;
-        print_line(format_args!(
-            "warning: the memory budget of {mib} MiB {event} ({total} so far): raise the memory limit"
-        ));
-    }
-
-    /// How often new work was refused.
-    #[must_use]
-    pub fn refusals(&self) -> u64 {
-        self.refusals.total()
-    }
-
-    /// How many responses were ended.
-    #[must_use]
-    pub fn disconnects(&self) -> u64 {
-        self.disconnects.total()
     }
 }
 

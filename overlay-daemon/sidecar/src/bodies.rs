@@ -93,7 +93,9 @@ pub(super) async fn read_large(
     too_large: &str,
 ) -> Result<(Vec<u8>, CountedBytes), Problem> {
     // The buffer takes memory only as it is filled.
-    read_parts(budget, request, Vec::with_capacity(max_bytes), max_bytes, too_large).await
+    let (mut body, counted) = read_parts(budget, request, Vec::with_capacity(max_bytes), max_bytes, too_large).await?;
+    body.shrink_to_fit();
+    Ok((body, counted))
 }
 
 /// Appends a body to the empty buffer `body`, and counts each part as it arrives.
@@ -106,6 +108,8 @@ async fn read_parts(
 ) -> Result<(Vec<u8>, CountedBytes), Problem> {
     let mut counted = budget.count(0);
     let mut counted_bytes = 0;
+    let capacity = body.capacity();
+    let mut untouched = budget.mark_untouched(capacity);
     let admit_part = |bytes| {
         counted_bytes += bytes;
         if counted_bytes > SMALL_BODY_BYTES {
@@ -113,6 +117,7 @@ async fn read_parts(
             memory::check(budget, Priority::Brief, bytes)?;
         }
         counted.set(counted_bytes);
+        untouched.set(capacity.saturating_sub(counted_bytes));
         Ok(())
     };
     append(request, &mut body, max_bytes, too_large, admit_part).await?;

@@ -3,16 +3,17 @@
 use std::sync::Arc;
 
 use overlay_client::{Client, Values};
-use overlay_service::budget::{self, Budget, Limits};
+use overlay_service::budget::{self, Budget, Limits, TOLERATED_OVERDRAFT};
 use overlay_sync::ByteCounter;
 use tokio::time::Instant;
 
+use super::feed::OpenFeeds;
 use super::idempotency::Idempotency;
-use super::memory::TOLERATED_OVERDRAFT;
 use super::values::{ContentCache, max_watched_bytes};
 
 /// Evicts the contents of large values first, and then the copied values that nobody watches. While the mesh is unreachable
-/// it evicts neither, since reads depend on them. An idempotency key always stays for its whole time.
+/// it evicts neither, since reads depend on them. The recent messages of feeds go last, and never for new work.
+/// An idempotency key always stays for its whole time.
 ///
 /// Idle sessions make way for any work, since a handshake replaces them. One stays, so that a full sidecar does not need a
 /// handshake for each write.
@@ -22,6 +23,7 @@ pub(super) struct Caches {
     values: Values,
     contents: Arc<ContentCache>,
     idempotency: Arc<Idempotency>,
+    feeds: Arc<OpenFeeds>,
 }
 
 impl Caches {
@@ -30,9 +32,10 @@ impl Caches {
         client: &Client,
         contents: Arc<ContentCache>,
         idempotency: Arc<Idempotency>,
+        feeds: Arc<OpenFeeds>,
     ) -> Self {
         client.count_idle_sessions_in(counter);
-        Self { counter: counter.clone(), client: client.clone(), values: client.values(), contents, idempotency }
+        Self { counter: counter.clone(), client: client.clone(), values: client.values(), contents, idempotency, feeds }
     }
 }
 
@@ -41,7 +44,9 @@ pub(super) fn count_values(values: &Values, budget: &Arc<Budget>) {
     // The budget's caches hold the values, so a strong reference would be a cycle.
     let weak = Arc::downgrade(budget);
     let excess = move || weak.upgrade().map_or(0, |budget| budget.excess().saturating_sub(TOLERATED_OVERDRAFT));
-    values.count_in(budget.counter(), excess);
+    let weak = Arc::downgrade(budget);
+    let lacks_room = move || weak.upgrade().is_some_and(|budget| budget.lacks_room());
+    values.count_in(budget.counter(), excess, lacks_room);
 }
 
 impl budget::Caches for Caches {
@@ -60,6 +65,14 @@ impl budget::Caches for Caches {
         let target = self.counter.total().saturating_sub(bytes);
         self.contents.evict(bytes);
         self.values.evict_reads(self.counter.total().saturating_sub(target));
+    }
+
+    fn evict_in_use(&self, bytes: u64) {
+        self.feeds.evict(usize::try_from(bytes).unwrap_or(usize::MAX));
+    }
+
+    fn pass_bytes(&self) -> usize {
+        usize::try_from(self.values.pass_bytes()).unwrap_or(usize::MAX)
     }
 
     fn evict_expendable(&self) {

@@ -75,7 +75,7 @@ mod steps;
 use caches::Caches;
 pub use credentials::CredentialFiles;
 pub use event::OctetStream;
-use feed::Feeds;
+use feed::{Feeds, OpenFeeds};
 use idempotency::Idempotency;
 use metrics::Metrics;
 use pod_token::PodToken;
@@ -178,7 +178,9 @@ pub async fn run(options: Options, client: Client) -> anyhow::Result<()> {
     let counter = ByteCounter::default();
     let content_cache = Arc::new(values::ContentCache::new(&counter));
     let idempotency = Arc::new(Idempotency::new(max_idempotency_keys, &counter));
-    let caches = Caches::new(&counter, &client, Arc::clone(&content_cache), Arc::clone(&idempotency));
+    let open_feeds = Arc::new(OpenFeeds::default());
+    let caches =
+        Caches::new(&counter, &client, Arc::clone(&content_cache), Arc::clone(&idempotency), Arc::clone(&open_feeds));
     let budget = Arc::new(Budget::of_process(counter, memory_limit.map(NonZeroU64::get), allocator, caches));
     caches::count_values(&client.values(), &budget);
     let pod_token = PodToken::new(pod_token);
@@ -191,7 +193,13 @@ pub async fn run(options: Options, client: Client) -> anyhow::Result<()> {
         content_cache,
         pages: values::Pages::default(),
         idempotency,
-        feeds: Arc::new(Feeds::new(client.clone(), Arc::clone(&pod_token), octet_stream, Arc::clone(&budget))),
+        feeds: Arc::new(Feeds::new(
+            client.clone(),
+            Arc::clone(&pod_token),
+            octet_stream,
+            Arc::clone(&budget),
+            open_feeds,
+        )),
         subscriptions: Subscriptions::new(Arc::clone(&budget), cancel.clone()),
         pod_token,
         object_turns: object_turns::Turns::new(Arc::clone(&budget)),
@@ -206,10 +214,15 @@ pub async fn run(options: Options, client: Client) -> anyhow::Result<()> {
         let router = sidecar.metrics.router(client.clone(), Arc::clone(&sidecar.budget), credentials);
         http::serve(listener, router, Limits::default(), |_| {}, cancel.clone())
     });
-    let serving = join(serving, OptionFuture::from(metrics));
+    let serving = async {
+        tokio::select! {
+            _ = join(serving, OptionFuture::from(metrics)) => {}
+            never = sidecar.budget.run() => match never {},
+        }
+    };
     tokio::pin!(serving);
     tokio::select! {
-        _ = &mut serving => return Ok(()),
+        () = &mut serving => return Ok(()),
         () = signals.next() => cancel.cancel(),
         never = connection_log::run(&client) => match never {},
         never = cap_log::run(&client) => match never {},

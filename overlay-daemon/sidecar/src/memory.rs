@@ -12,15 +12,18 @@
 //! | transfers of objects, sessions of `GET /session` | `object_turns`, `session` |
 //! | idle sessions with daemons | the client, `caches` |
 //! | idempotency keys | `idempotency` |
-//! | whatever these miss | the budget, which measures the process |
+//! | whatever these miss | the budget, which asks the allocator and the kernel |
+//!
+//! All work that lasts runs through [`Budget::run_sheddable`], [`Budget::sheddable_body`] or [`Budget::run_shared`].
 
+use std::pin::Pin;
 use std::sync::Arc;
 
 use axum::body::{Bytes, HttpBody};
 use axum::extract::Request;
 use axum::http::StatusCode;
 pub(super) use overlay_client::SESSION_BYTES;
-use overlay_service::budget::{Budget, Priority};
+use overlay_service::budget::{Budget, LIMIT_SETTING, Priority, Shed};
 use overlay_service::http::{RECEIVE_BUFFER_BYTES, SERVED_BYTES, SPARES};
 use overlay_sync::{ByteCounter, CountedBytes};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -43,14 +46,9 @@ const PERMITS_WITHOUT_LENGTH: u32 = 8;
 pub(super) const SMALL_BODY_BYTES: usize = 16 << 10;
 /// A request that needs so much usually has many values or topics, and its client can split it.
 const LARGE_REQUEST_BYTES: usize = 2 << 20;
-/// Any excess of the budget closes stalled connections. Others give way only if the overdraft is larger than this.
-pub(super) const TOLERATED_OVERDRAFT: u64 = 1 << 20;
 
 /// What the receive buffer and the server hold of a body that waits.
 const WAITING_BODY_BYTES: usize = RECEIVE_BUFFER_BYTES + SMALL_BODY_BYTES;
-
-/// The setting that gives a sidecar more memory.
-const SETTING: &str = "its memory limit (spec.sidecar.resources.limits.memory, or OVERLAY_MEMORY_LIMIT)";
 
 /// Counts the memory of new work, for which it may evict caches, or refuses it with 503.
 pub(super) fn evict_and_admit(budget: &Budget, priority: Priority, bytes: usize) -> Result<CountedBytes, Problem> {
@@ -85,7 +83,7 @@ pub(super) fn check_capacity(budget: &Budget, bytes: usize) -> Result<(), Proble
     budget.count_refusal();
     let detail = format!(
         "this request needs at least {} MiB, and the sidecar's memory budget allows at most {} MiB: split it into \
-         smaller ones, or raise {SETTING}",
+         smaller ones, or raise {LIMIT_SETTING}",
         bytes.div_ceil(1 << 20),
         capacity >> 20
     );
@@ -157,9 +155,16 @@ impl Requests {
     }
 }
 
-/// Whether work that has grown since its admission has to end, although its client reads.
-pub(super) fn is_exhausted(budget: &Budget) -> bool {
-    budget.overdraft() > TOLERATED_OVERDRAFT
+/// Runs work that has no response yet. If it is ended to free memory, its client gets 503.
+pub(super) async fn run_sheddable<T, E: Into<Problem>>(
+    budget: &Budget,
+    own_memory: &ByteCounter,
+    work: Pin<Box<impl Future<Output = Result<T, E>>>>,
+) -> Result<T, Problem> {
+    match budget.run_sheddable(own_memory, work).await {
+        Ok(result) => result.map_err(Into::into),
+        Err(Shed) => Err(used_up(budget)),
+    }
 }
 
 /// The answer to a request whose `bytes` don't fit now. A large one can be refused while much of the budget is free.
@@ -169,7 +174,7 @@ fn no_room(budget: &Budget, bytes: usize) -> Problem {
     }
     Problem::unavailable(format!(
         "this request needs another {} MiB, and other work leaves less of the sidecar's memory budget of {} MiB: try \
-         again, split it into smaller ones, or raise {SETTING}",
+         again, split it into smaller ones, or raise {LIMIT_SETTING}",
         bytes.div_ceil(1 << 20),
         budget.limit().unwrap_or_default() >> 20
     ))
@@ -178,7 +183,7 @@ fn no_room(budget: &Budget, bytes: usize) -> Problem {
 /// The answer to work for which there is no memory.
 pub(super) fn used_up(budget: &Budget) -> Problem {
     Problem::unavailable(format!(
-        "the sidecar's memory budget of {} MiB is used up: try again, or raise {SETTING}",
+        "the sidecar's memory budget of {} MiB is used up: try again, or raise {LIMIT_SETTING}",
         budget.limit().unwrap_or_default() >> 20
     ))
 }

@@ -70,13 +70,19 @@ fn value_metrics(client: &Client) -> Result<Registry, Error> {
 /// The budget counts these itself.
 fn memory_metrics(budget: &Budget) -> Result<Registry, Error> {
     budget.refresh();
+    let sum = budget.sum();
     let registry = Registry::new();
     for (name, help, value) in [
-        ("overlay_sidecar_memory_bytes", "Bytes that count against the memory budget.", budget.counter().total()),
+        ("overlay_sidecar_memory_bytes", "Bytes that count against the memory budget.", sum),
         (
             "overlay_sidecar_memory_uncounted_bytes",
             "The part of those bytes that the sidecar has measured beyond its own count.",
-            budget.uncounted(),
+            sum.saturating_sub(budget.counted()),
+        ),
+        (
+            "overlay_sidecar_memory_held_bytes",
+            "Bytes in allocations and sockets. Work is ended while they exceed the budget.",
+            budget.held(),
         ),
         (
             "overlay_sidecar_memory_budget_bytes",

@@ -5,12 +5,13 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use axum::BoxError;
 use bytes::Bytes;
 use futures::{Stream, stream};
 use overlay_client::{ObjectError, ObjectReader};
 use overlay_protocol::object::{PIECE_BYTES, WINDOW_PIECES};
 use overlay_service::budget::{Budget, Priority};
-use overlay_sync::CountedBytes;
+use overlay_sync::{ByteCounter, CountedBytes};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -29,6 +30,8 @@ const UNREAD: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Turn {
     _permit: OwnedSemaphorePermit,
+    /// Counts all that the request shares with no other.
+    pub(super) own_memory: ByteCounter,
     memory: CountedBytes,
 }
 
@@ -98,7 +101,9 @@ impl Turns {
 
     /// Gives a request the turn that it has waited for, if its session fits into the budget.
     pub(super) fn admit(&self, permit: OwnedSemaphorePermit) -> Result<Turn, Problem> {
-        Ok(Turn { _permit: permit, memory: memory::admit(&self.budget, Priority::Brief, SESSION_BYTES)? })
+        memory::check(&self.budget, Priority::Brief, SESSION_BYTES)?;
+        let own_memory = self.budget.counter().child();
+        Ok(Turn { _permit: permit, memory: own_memory.count(SESSION_BYTES), own_memory })
     }
 
     /// Lets a request transfer an object of `size` bytes, if that fits into the budget.
@@ -109,7 +114,7 @@ impl Turns {
     }
 
     /// Waits for another turn for a response that has lost its own. Only the reserved one may exceed the budget.
-    async fn resume(&self, size: u64) -> Option<Turn> {
+    async fn resume(&self, size: u64, own_memory: &ByteCounter) -> Option<Turn> {
         let bytes = transfer_bytes(Some(size));
         let within_budget = async {
             loop {
@@ -127,7 +132,7 @@ impl Turns {
             permit = within_budget => permit,
             permit = Arc::clone(&self.reserved).acquire_owned() => permit.ok(),
         };
-        Some(Turn { _permit: permit?, memory: self.budget.count(bytes) })
+        Some(Turn { _permit: permit?, memory: own_memory.count(bytes), own_memory: own_memory.clone() })
     }
 
     /// The body of a response.
@@ -135,40 +140,40 @@ impl Turns {
         self: &Arc<Self>,
         reader: ObjectReader,
         turn: Turn,
-    ) -> impl Stream<Item = Result<Bytes, ObjectError>> + use<> {
+    ) -> impl Stream<Item = Result<Bytes, BoxError>> + use<> {
+        let own_memory = turn.own_memory.clone();
         let download = Download { reader, turn: Some(turn), read_at: Instant::now() };
         let slot = Arc::new(Mutex::new(Some(download)));
         let mut downloads = lock(&self.downloads);
         downloads.retain(|slot| slot.strong_count() > 0);
         downloads.push(Arc::downgrade(&slot));
-        let state = (Arc::clone(self), slot, Outbox::new(&self.budget));
-        stream::try_unfold(state, async |(turns, slot, outbox): (Arc<Self>, Arc<Slot>, Outbox)| {
+        let state = (Arc::clone(self), slot, Outbox::new(&self.budget, &own_memory));
+        let parts = stream::try_unfold(state, async |(turns, slot, outbox): (Arc<Self>, Arc<Slot>, Outbox)| {
             outbox.ready().await;
             let Some(mut download) = lock(&slot).take() else { return Ok(None) };
             if download.turn.is_none() {
-                download.turn = turns.resume(download.reader.info().size).await;
+                download.turn = turns.resume(download.reader.info().size, outbox.own_memory()).await;
             }
             let bytes = download.reader.next_bytes().await?;
             *lock(&slot) = Some(Download { read_at: Instant::now(), ..download });
             let Some(bytes) = bytes else { return Ok(None) };
             let length = bytes.len();
-            Ok(Some((outbox.hold(bytes, length), (turns, slot, outbox))))
-        })
+            Ok::<_, ObjectError>(Some((outbox.hold(bytes, length), (turns, slot, outbox))))
+        });
+        self.budget.sheddable_body(&own_memory, parts)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use overlay_sync::ByteCounter;
-
     use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn one_download_resumes_in_a_full_budget_and_the_others_when_there_is_room() {
         let turns = Turns::new(Arc::new(Budget::fixed(ByteCounter::default(), 8 << 20, ())));
         let others = turns.budget.count(8 << 20);
-        let _first = turns.resume(u64::MAX).await.unwrap();
-        let mut second = pin!(turns.resume(u64::MAX));
+        let _first = turns.resume(u64::MAX, turns.budget.counter()).await.unwrap();
+        let mut second = pin!(turns.resume(u64::MAX, turns.budget.counter()));
         assert!(timeout(Duration::from_secs(60), &mut second).await.is_err());
         drop(others);
         assert!(second.await.is_some());

@@ -11,7 +11,7 @@ use axum::extract::{Path, RawQuery, Request, State};
 use axum::http::header::{self, HeaderName};
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
-use futures::TryStreamExt;
+use futures::{TryFutureExt, TryStreamExt};
 use headers::{ETag, HeaderMapExt, IfMatch, IfNoneMatch, IfRange};
 use http_range_header::{RangeUnsatisfiableError, parse_range_header};
 use overlay_client::{ObjectError, ObjectInfo, ObjectName, ObjectReader, Objects, PutOptions};
@@ -23,7 +23,7 @@ use super::authorization::BearerToken;
 use super::digest::{self, Mismatch};
 use super::object_turns::{MAX_TURNS, Turn};
 use super::problem::Problem;
-use super::{Sidecar, bodies};
+use super::{Sidecar, bodies, memory};
 use crate::format::content_type::Form;
 use crate::format::object_json::ObjectJson;
 use crate::format::time::parse_ttl;
@@ -106,12 +106,13 @@ pub(super) async fn put(
     let (objects, mut turn) = admit(&sidecar, &token).await?;
     sidecar.object_turns.admit_transfer(&mut turn, size)?;
     let source = StreamReader::new(body.into_data_stream().map_err(|error| io::Error::other(error.into_inner())));
-    let info = objects.put(source, options).await.map_err(|error| match error {
+    let putting = objects.put(source, options).map_err(|error| match error {
         ObjectError::Source(error) if error.get_ref().is_some_and(|cause| cause.is::<Mismatch>()) => {
             Problem::bad_request(error.to_string())
         }
         error => error.into(),
-    })?;
+    });
+    let info = memory::run_sheddable(&sidecar.budget, &turn.own_memory, Box::pin(putting)).await?;
     let headers = [
         (header::LOCATION, format!("/objects/{}", info.name)),
         (header::ETAG, etag(info.name)),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use overlay_service::budget::Budget;
+use overlay_sync::ByteCounter;
 use tokio::sync::Semaphore;
 
 use super::memory::guarded;
@@ -20,13 +21,20 @@ const SMALL_PART_BYTES: usize = 1 << 10;
 #[derive(Debug)]
 pub(super) struct Outbox {
     budget: Arc<Budget>,
+    own_memory: ByteCounter,
     /// Each part holds a permit.
     parts: Arc<Semaphore>,
 }
 
 impl Outbox {
-    pub(super) fn new(budget: &Arc<Budget>) -> Self {
-        Self { budget: Arc::clone(budget), parts: Arc::new(Semaphore::new(MAX_PARTS as usize)) }
+    /// `own_memory` counts all that its response takes.
+    pub(super) fn new(budget: &Arc<Budget>, own_memory: &ByteCounter) -> Self {
+        let parts = Arc::new(Semaphore::new(MAX_PARTS as usize));
+        Self { budget: Arc::clone(budget), own_memory: own_memory.clone(), parts }
+    }
+
+    pub(super) fn own_memory(&self) -> &ByteCounter {
+        &self.own_memory
     }
 
     /// Waits until the response may make its next part.
@@ -44,7 +52,7 @@ impl Outbox {
 
     /// Counts `bytes` until `part` is written.
     pub(super) fn hold(&self, part: Bytes, bytes: usize) -> Bytes {
-        guarded(part, (self.budget.count(bytes), Arc::clone(&self.parts).try_acquire_owned()))
+        guarded(part, (self.own_memory.count(bytes), Arc::clone(&self.parts).try_acquire_owned()))
     }
 
     /// Counts a part that shares no memory with others.
@@ -61,7 +69,7 @@ mod tests {
     #[test]
     fn a_part_counts_until_its_last_byte_is_written() {
         let budget = Arc::new(Budget::default());
-        let mut part = Outbox::new(&budget).push(vec![0; 1_000]);
+        let mut part = Outbox::new(&budget, &budget.counter().child()).push(vec![0; 1_000]);
         let rest = part.split_off(999);
         drop(part);
         assert_eq!(budget.counter().total(), 1_000);

@@ -110,8 +110,8 @@ async fn send(
         None => capacity.await?.send(message).await?.await?.to_string(),
         Some(keyed) => {
             let attempt = sidecar.idempotency.attempt(keyed, Instant::now())?;
-            let sent = async { capacity.await?.with_timeout(KEYED_TIMEOUT).send(message).await };
-            // Without the box, this large future would be a part of every request.
+            // Without the boxes, these large futures would be a part of every request, and the first one several times.
+            let sent = Box::pin(async { capacity.await?.with_timeout(KEYED_TIMEOUT).send(message).await });
             let answer = Box::pin(timeout(ANSWER_TIMEOUT, attempt.answer(sent))).await;
             let answer = answer.unwrap_or_else(|_| {
                 let why = client.attempts().last_failure().map(|failure| format!(": {}", failure.reason));

@@ -13,6 +13,7 @@ use axum::{Router, middleware};
 use overlay_client::ValueError;
 use overlay_service::http::{Routed, Routes, Shortcut};
 use percent_encoding::percent_decode_str;
+use tokio::task::yield_now;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -108,6 +109,15 @@ async fn finish_answer(State(metrics): State<Arc<Metrics>>, request: Request, ne
     response
 }
 
+/// After the machine has slept, no timer has told the subscriptions and watches yet that their deadlines have passed.
+async fn check_readiness(State(sidecar): State<Arc<Sidecar>>) -> Result<&'static str, Problem> {
+    sidecar.feeds.check_deadlines();
+    sidecar.client.values().check_deadlines();
+    // Those that were woken report their state meanwhile.
+    yield_now().await;
+    sidecar.readiness.check()
+}
+
 fn router(sidecar: Arc<Sidecar>, drained: CancellationToken) -> Router {
     let ignore_query = || middleware::from_fn(warning::ignore_query);
     Router::new()
@@ -128,7 +138,7 @@ fn router(sidecar: Arc<Sidecar>, drained: CancellationToken) -> Router {
         // Not for probes.
         .route_layer(middleware::from_fn_with_state(Arc::clone(&sidecar), admit))
         .route("/healthz", get(async || "ok\n"))
-        .route("/readyz", get(async |State(sidecar): State<Arc<Sidecar>>| sidecar.readiness.check()))
+        .route("/readyz", get(check_readiness))
         .route("/openapi.json", get(async || ([(CONTENT_TYPE, "application/json")], OPENAPI)))
         .fallback(problem::not_found)
         .method_not_allowed_fallback(problem::method_not_allowed)

@@ -69,9 +69,11 @@ async fn connect(sidecar: &Sidecar) -> Result<Tunnel, Problem> {
         connected.map_err(|error| Problem::unavailable(format!("the sidecar reaches no daemon: {error}")))?;
     // Others may have taken the room meanwhile.
     evict_for_buffer(&sidecar.budget, buffer.bytes)?;
-    counted.set(own_bytes);
+    drop(counted);
+    let own_memory = sidecar.budget.counter().child();
+    let counted = own_memory.count(own_bytes);
     buffer.count();
-    Ok(Tunnel::new(sidecar.metrics.sessions().observe(connection), (permit, counted, buffer)))
+    Ok(Tunnel::new(sidecar.metrics.sessions().observe(connection), own_memory, (permit, counted, buffer)))
 }
 
 /// Evicts caches until a tunnel and its receive buffer fit, or refuses with 503. However large the buffer is, the

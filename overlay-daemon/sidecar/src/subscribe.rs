@@ -9,6 +9,7 @@ use axum::http::header::ACCEPT;
 use axum::http::{HeaderMap, Method};
 use axum::response::{IntoResponse, Response};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use overlay_sync::CountedBytes;
 use tokio::task::yield_now;
 
 use super::Sidecar;
@@ -52,6 +53,7 @@ pub(super) async fn subscribe(
     };
     drop(form);
     let permit = sidecar.subscriptions.evict_and_admit(topics.iter())?;
+    let own_memory = permit.own_memory.clone();
     let reader = Reader::open(Arc::clone(&sidecar.feeds), token, topics, start).await?;
     let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     let mut framing = Framing::new(accept, positions);
@@ -71,12 +73,23 @@ pub(super) async fn subscribe(
     let heartbeat = Heartbeat::new(heartbeat, sidecar.subscriptions.stopping.clone());
     let metrics = OpenSubscription::new(Arc::clone(&sidecar.metrics));
     let readiness = Member::new(Arc::clone(&sidecar.readiness), doubt);
-    let outbox = Outbox::new(&sidecar.budget);
-    let events =
-        Box::new(Events { metrics, readiness, reader, framing, heartbeat, outbox, stage: Stage::Open, permit });
+    let outbox = Outbox::new(&sidecar.budget, &own_memory);
+    let flows_memory = own_memory.count(0);
+    let events = Box::new(Events {
+        metrics,
+        readiness,
+        reader,
+        flows_memory,
+        framing,
+        heartbeat,
+        outbox,
+        stage: Stage::Open,
+        permit,
+    });
     let parts =
         first.chain(stream::unfold(events, Events::next)).map_ok(|parts| stream::iter(parts).map(Ok::<_, io::Error>));
-    let mut response = (headers, Body::from_stream(parts.try_flatten())).into_response();
+    let body = Body::from_stream(sidecar.budget.sheddable_body(&own_memory, parts.try_flatten()));
+    let mut response = (headers, body).into_response();
     for text in warnings {
         warning::add(&mut response, Some(text));
     }
@@ -92,6 +105,7 @@ enum Stage {
 /// The body of a response.
 struct Events {
     reader: Reader,
+    flows_memory: CountedBytes,
     framing: Framing,
     heartbeat: Heartbeat,
     outbox: Outbox,
@@ -127,6 +141,7 @@ impl Events {
             let Some(next) = self.reader.next().now_or_never() else { break };
             self.write(Waited::Ready(next), &mut chunks);
         }
+        self.flows_memory.set(self.reader.flow_bytes());
         Some((Ok(chunks.finish_in(&self.outbox)), self))
     }
 

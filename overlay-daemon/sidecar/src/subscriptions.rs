@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use overlay_client::TopicFilter;
 use overlay_service::budget::{Budget, Priority};
-use overlay_sync::CountedBytes;
+use overlay_sync::{ByteCounter, CountedBytes};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
@@ -28,6 +28,8 @@ const FILTER_BYTES: usize = 96;
 #[derive(Debug)]
 pub(super) struct Permit {
     slots: OwnedSemaphorePermit,
+    /// Counts all that the work shares with no other.
+    pub(super) own_memory: ByteCounter,
     _memory: CountedBytes,
 }
 
@@ -68,6 +70,8 @@ impl Subscriptions {
                 "at most {MAX_SUBSCRIPTIONS} subscriptions can be open, and {TOPICS_PER_PERMIT} topics count as one"
             ))
         })?;
-        Ok(Permit { slots, _memory: memory::evict_and_admit(&self.budget, Priority::Lasting, bytes)? })
+        drop(memory::evict_and_admit(&self.budget, Priority::Lasting, bytes)?);
+        let own_memory = self.budget.counter().child();
+        Ok(Permit { slots, _memory: own_memory.count(bytes), own_memory })
     }
 }

@@ -4,11 +4,18 @@ use crate::sync::{Arc, AtomicU64, Ordering};
 
 /// Counts the bytes that several tasks hold: here, the buffers of all readers, and the frames that wait for the hub.
 #[derive(Clone, Debug)]
-pub struct ByteCounter(Arc<AtomicU64>);
+pub struct ByteCounter(Arc<Sum>);
+
+#[derive(Debug)]
+struct Sum {
+    bytes: AtomicU64,
+    /// Another counter that includes these bytes.
+    parent: Option<ByteCounter>,
+}
 
 impl Default for ByteCounter {
     fn default() -> Self {
-        Self(Arc::new(AtomicU64::new(0)))
+        Self(Arc::new(Sum { bytes: AtomicU64::new(0), parent: None }))
     }
 }
 
@@ -16,7 +23,20 @@ impl ByteCounter {
     /// The number of bytes.
     #[must_use]
     pub fn total(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+        self.0.bytes.load(Ordering::Relaxed)
+    }
+
+    /// A new counter, whose bytes this one includes.
+    #[must_use]
+    pub fn child(&self) -> Self {
+        Self(Arc::new(Sum { bytes: AtomicU64::new(0), parent: Some(self.clone()) }))
+    }
+
+    fn add(&self, change: u64) {
+        self.0.bytes.fetch_add(change, Ordering::Relaxed);
+        if let Some(parent) = &self.0.parent {
+            parent.add(change);
+        }
     }
 
     /// Adds a part of `bytes`.
@@ -42,7 +62,7 @@ impl CountedBytes {
         // Wraps around for a part that shrinks, as the addition does.
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
         if change != 0 {
-            self.counter.0.fetch_add(change, Ordering::Relaxed);
+            self.counter.add(change);
         }
     }
 }

@@ -239,6 +239,12 @@ impl Cache {
         state.count_memory();
     }
 
+    /// Whether the budget that the mirrors share with others has no room for an update.
+    pub(super) fn lacks_room(&self) -> bool {
+        let lacks_room = self.lock().memory.as_ref().map(|memory| Arc::clone(&memory.lacks_room));
+        lacks_room.is_some_and(|lacks_room| lacks_room())
+    }
+
     pub(super) fn limit_watches(&self, max_bytes: Option<u64>) {
         self.lock().max_watched_bytes = max_bytes;
     }

@@ -42,6 +42,8 @@ use crate::withdrawal::WithdrawalCheck;
 
 /// After an update of at least this size, the task yields, so that a long download doesn't starve the readers.
 const YIELD_AFTER_BYTES: usize = 16 << 10;
+/// How often an update that waits for memory looks whether there is some.
+const ROOM_INTERVAL: Duration = Duration::from_millis(1);
 /// How many changes of its keys a copy may send in a second. A daemon allows twice as many.
 const KEY_CHANGES_PER_SECOND: u32 = FRAMES_PER_SECOND / 2;
 
@@ -290,6 +292,9 @@ impl FeedTask {
     }
 
     async fn handle_update(&self, stream: &mut Stream, payload: &[u8]) -> Result<(), ValueError> {
+        while self.cache.lacks_room() {
+            sleep(ROOM_INTERVAL).await;
+        }
         let update = Update::decode(payload).ok_or(MALFORMED)?;
         self.cache.handle_update(self.id, update, self.max_bytes).map_err(ValueError::stale_session)?;
         if !stream.is_accepted {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_protocol::identity::TenantId;
+use overlay_protocol::values::View;
 use overlay_sync::ByteCounter;
 use overlay_transport::credentials::ClientKeyReader;
 
@@ -128,10 +129,28 @@ impl Values {
     }
 
     /// Counts what all clones of this client hold in `counter`. Copies and watches grow only while `excess` returns 0, which
-    /// must not use the client. This is for the sidecar, and any version may change it.
+    /// must not use the client. Their updates wait while `lacks_room`. This is for the sidecar, and any version may change it.
     #[doc(hidden)]
-    pub fn count_in(&self, counter: &ByteCounter, excess: impl Fn() -> u64 + Send + 'static) {
-        self.cache.count_in(SharedMemory::new(counter, excess));
+    pub fn count_in(
+        &self,
+        counter: &ByteCounter,
+        excess: impl Fn() -> u64 + Send + 'static,
+        lacks_room: impl Fn() -> bool + Send + Sync + 'static,
+    ) {
+        self.cache.count_in(SharedMemory::new(counter, excess, Arc::new(lacks_room)));
+    }
+
+    /// What one pass over the largest copy may allocate. This is for the sidecar, and any version may change it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pass_bytes(&self) -> u64 {
+        self.cache.with_view(self.tenant, |view, _| view.pass_bytes())
+    }
+
+    /// Wakes the watches that are no longer current. This is for the sidecar, and any version may change it.
+    #[doc(hidden)]
+    pub fn check_deadlines(&self) {
+        self.cache.with_view(self.tenant, View::handle_timeout);
     }
 
     /// Limits the bytes of all watches, also of open ones. This is for the sidecar, and any version may change it.

@@ -1,6 +1,7 @@
 //! Counts what a client knows of values in a budget that has other users too, as that of the sidecar has.
 
 use std::fmt;
+use std::sync::Arc;
 
 use overlay_sync::{ByteCounter, CountedBytes};
 
@@ -9,16 +10,20 @@ use crate::connection::session::SESSION_BYTES;
 /// The mirrors may always take so much. Ending their watches would free too little.
 const MIN_BYTES: u64 = 1 << 20;
 
+/// Says whether the mirrors have to wait before they take an update. It may use the client.
+pub(super) type LacksRoom = Arc<dyn Fn() -> bool + Send + Sync>;
+
 /// The part of a budget that the views of a client take.
 pub(super) struct SharedMemory {
     own: CountedBytes,
     /// By how many bytes the budget is exceeded.
     excess: Box<dyn Fn() -> u64 + Send>,
+    pub(super) lacks_room: LacksRoom,
 }
 
 impl SharedMemory {
-    pub(super) fn new(counter: &ByteCounter, excess: impl Fn() -> u64 + Send + 'static) -> Self {
-        Self { own: counter.count(0), excess: Box::new(excess) }
+    pub(super) fn new(counter: &ByteCounter, excess: impl Fn() -> u64 + Send + 'static, lacks_room: LacksRoom) -> Self {
+        Self { own: counter.count(0), excess: Box::new(excess), lacks_room }
     }
 
     pub(super) fn update(&mut self, view_bytes: u64, feeds: usize) {
@@ -50,7 +55,7 @@ mod tests {
         for (excess, before, after, expected) in
             [(0, 4, 5, None), (1, 2, 5, Some(4)), (4, 4, 5, Some(4)), (4, 5, 5, None), (11, 0, 1, None)]
         {
-            let memory = SharedMemory::new(&ByteCounter::default(), move || excess * MIB);
+            let memory = SharedMemory::new(&ByteCounter::default(), move || excess * MIB, Arc::new(|| false));
             assert_eq!(memory.max_mirrored(before * MIB, after * MIB), expected.map(|mib| mib * MIB));
         }
     }

@@ -128,6 +128,13 @@ impl Watch {
         self.reader.keys()
     }
 
+    /// The memory that it takes besides its keys and the mirror. Any version may change this.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn own_bytes(&self) -> usize {
+        self.reader.footprint()
+    }
+
     /// Checks that the watched keys have a source. A source calls this before it waits for its keys to become unknown.
     /// Any version may change this.
     ///
@@ -234,7 +241,11 @@ impl Watch {
     }
 
     fn take_changes(&mut self, max_bytes: usize) -> Result<Vec<values::Change>, ValueError> {
-        let result = self.feed.cache.with_mirror(self.feed.id, |mirror, _| mirror.read(&mut self.reader, max_bytes));
+        let result = self.feed.cache.with_mirror(self.feed.id, |mirror, time| {
+            // The mirror's timer doesn't count the time for which the machine has slept.
+            mirror.handle_timeout(time);
+            mirror.read(&mut self.reader, max_bytes)
+        });
         let result = result.ok_or_else(ValueError::watch_ended)?;
         result.map_err(|error| self.explain(error))
     }

@@ -82,6 +82,14 @@ impl<T: Clone, E: Clone> SharedBuffer<T, E> {
         self.events.set_max_bytes(allowed.max(MIN_BYTES).min(self.max_bytes));
     }
 
+    /// Evicts about `bytes` of the oldest entries at once, and returns how many. The last entry stays, or a large message
+    /// might never reach its readers.
+    pub fn shrink_by(&mut self, bytes: usize) -> usize {
+        let before = self.events.bytes();
+        self.events.shrink_to(before.saturating_sub(bytes).max(MIN_BYTES));
+        before - self.events.bytes()
+    }
+
     /// The steady time. If it could be set back, an old backlog would look new. It does follow a wall clock that jumps
     /// ahead, since the monotonic one may stand still while the machine is paused.
     fn now(&mut self, time: Time) -> u64 {
@@ -97,7 +105,7 @@ impl<T: Clone, E: Clone> SharedBuffer<T, E> {
 
     /// Notes that the feed is behind if its deadline has passed. In a process that was frozen, a reader may run before
     /// the feed's task does.
-    pub(super) fn expire(&mut self, time: Time) {
+    pub fn expire(&mut self, time: Time) {
         if self.now(time) >= self.current_until && self.events.doubt().is_none() {
             self.advance(None, self.events.position().clone(), None, time);
         }

@@ -299,6 +299,14 @@ impl<T> Buffer<T> {
         is_too_large || is_too_old
     }
 
+    /// Evicts the oldest entries until at most `bytes`, or only one entry, are left.
+    pub(crate) fn shrink_to(&mut self, bytes: usize) {
+        while self.bytes > bytes && self.entries.len() > 1 {
+            self.evict();
+        }
+        self.count_memory();
+    }
+
     /// Evicts all entries.
     pub fn clear(&mut self) {
         while !self.entries.is_empty() {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::cgroup::{Cgroup, KernelMemory, read_if_present};
+use super::heap::Allocator;
 
 /// What the process takes without any client, and some slack of its allocator.
 const PROCESS_BYTES: u64 = 4 << 20;
@@ -18,20 +19,6 @@ const LIMIT_INTERVAL: Duration = Duration::from_millis(250);
 /// The next measurement is due before memory that grows this fast could use up the budget.
 const MAX_GROWTH_PER_MS: u64 = 2 << 20;
 const MIN_INTERVAL: Duration = Duration::from_millis(2);
-
-/// What becomes of the memory that the process frees.
-#[derive(Clone, Copy, Debug)]
-pub enum Allocator {
-    /// It may stay with the process for ever, as with glibc's malloc. The heap is not measured then, or work would be
-    /// refused long after a load has gone.
-    Keeping,
-    /// It returns to the kernel within five seconds.
-    Returning {
-        /// Makes it return even while the process is idle, and says whether that has worked. It is called once half of
-        /// the budget is in use.
-        start: fn() -> bool,
-    },
-}
 
 /// The budget of a process with this memory limit. The margin is for what no budget may refuse.
 pub(super) fn budget_in(memory_limit: u64) -> u64 {
@@ -60,6 +47,8 @@ pub(super) struct Gauge {
     limit: Option<u64>,
     read_limit_at: Instant,
     schedule: Schedule,
+    /// The resident size of the heap at the last measurement.
+    resident: u64,
 }
 
 impl Gauge {
@@ -73,7 +62,13 @@ impl Gauge {
             limit: max_limit,
             read_limit_at: now,
             schedule: Schedule::new(now),
+            resident: 0,
         }
+    }
+
+    /// The resident size at the last measurement, beyond what an idle process takes.
+    pub(super) fn resident(&self) -> u64 {
+        self.resident.saturating_sub(PROCESS_BYTES)
     }
 
     /// The memory limit of the process. While it can't be read, the last one stays.
@@ -91,7 +86,7 @@ impl Gauge {
         self.limit
     }
 
-    /// Returns what the process takes beyond its count, if a measurement is due.
+    /// Returns what the process takes beyond an idle one, if a measurement is due.
     pub(super) fn measure(&mut self, count: Count, budget: u64, now: Instant) -> Option<u64> {
         if !self.schedule.is_due(count.total, now) {
             return None;
@@ -100,7 +95,7 @@ impl Gauge {
             self.schedule.postpone(now);
             return None;
         };
-        if let Allocator::Returning { start } = self.allocator
+        if let Allocator::Returning { start, .. } = self.allocator
             && taken > budget / 2
             && !self.is_allocator_started
         {
@@ -109,11 +104,11 @@ impl Gauge {
         // The budget has left these out already.
         let taken = taken.saturating_sub(PROCESS_BYTES);
         self.schedule.handle_measured(taken, count.total, budget, now);
-        Some(taken.saturating_sub(count.total))
+        Some(taken)
     }
 
-    fn taken_bytes(&self, count: Count) -> io::Result<u64> {
-        let heap = match self.allocator {
+    fn taken_bytes(&mut self, count: Count) -> io::Result<u64> {
+        self.resident = match self.allocator {
             Allocator::Keeping => 0,
             Allocator::Returning { .. } => anonymous_bytes()?,
         };
@@ -126,7 +121,7 @@ impl Gauge {
         let objects = kernel.objects.min(count.total);
         // A socket may fill at any moment, and the kernel can't use the free memory that the allocator still holds.
         let sockets = kernel.sockets.max(count.socket_buffers);
-        Ok(heap + objects + sockets)
+        Ok(self.resident + objects + sockets)
     }
 }
 
@@ -194,10 +189,11 @@ mod tests {
     #[test]
     fn empty_socket_buffers_are_no_room_for_the_heap() {
         let now = Instant::now();
-        let mut gauge = Gauge::new(None, Allocator::Returning { start: || true }, now);
+        let allocator = Allocator::Returning { start: || true, allocated: || None };
+        let mut gauge = Gauge::new(None, allocator, now);
         // The heap of this process stands for memory that was freed, and that nobody counts any more.
         let _heap = std::hint::black_box(vec![1_u8; 16 << 20]);
         let count = Count { total: 1_024 * MIB, socket_buffers: 1_024 * MIB };
-        assert!(gauge.measure(count, 2_048 * MIB, now).unwrap() >= 16 * MIB - PROCESS_BYTES);
+        assert!(gauge.measure(count, 2_048 * MIB, now).unwrap() >= count.total + 16 * MIB - PROCESS_BYTES);
     }
 }

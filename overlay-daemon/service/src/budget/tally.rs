@@ -21,6 +21,11 @@ impl Tally {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).total
     }
 
+    /// Lets the log mention the next event, however soon it comes.
+    pub(super) fn log_next_event(&self) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).logged_at = None;
+    }
+
     /// Adds events. Returns the total if the log should mention them.
     pub(super) fn add(&self, count: u64, now: Instant) -> Option<u64> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);

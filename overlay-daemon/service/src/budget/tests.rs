@@ -90,10 +90,9 @@ fn only_an_excess_closes_connections_and_the_longest_stalled_go_first() {
 }
 
 #[test]
-fn what_only_the_measurement_has_found_keeps_new_work_out_and_closes_nothing() {
+fn what_only_the_kernel_charges_keeps_new_work_out_and_closes_nothing() {
     let budget = budget();
     let _stall = budget.begin_stall();
-    let _uncounted = budget.count(40 * MIB);
     budget.uncounted.store(40 << 20, Ordering::Relaxed);
     budget.evict_excess();
     assert_eq!((budget.fits(Priority::Brief, 0), budget.disconnects()), (false, 0));
@@ -102,11 +101,7 @@ fn what_only_the_measurement_has_found_keeps_new_work_out_and_closes_nothing() {
 #[tokio::test(start_paused = true)]
 async fn a_large_step_waits_for_the_allocator_but_only_once_in_vain() {
     let budget = budget();
-    let mut freed = budget.count(0);
-    let mut set_freed = |bytes| {
-        freed.set(bytes);
-        budget.uncounted.store(bytes as u64, Ordering::Relaxed);
-    };
+    let set_freed = |bytes: usize| budget.uncounted.store(bytes as u64, Ordering::Relaxed);
     let wait = async || {
         let began = Instant::now();
         budget.await_allocator().await;

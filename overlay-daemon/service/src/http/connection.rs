@@ -215,7 +215,7 @@ impl Server {
         if let Some(status) = socket.held() {
             return Stop::Refused(status, detail);
         }
-        cancel.run_until_cancelled(tunnel.run(stream)).await;
+        cancel.run_until_cancelled(tunnel.run(stream, &routes.budget)).await;
         Stop::Ended
     }
 }

@@ -93,6 +93,7 @@ impl Pool {
             pool: Arc::clone(self),
             memory: self.budget.count(0),
             socket_buffers: self.budget.mark_socket_buffers(0),
+            _socket: self.budget.mark_socket(),
             is_served: false,
             has_request: false,
             head_bytes: 0,
@@ -130,6 +131,7 @@ pub(super) struct Account {
     memory: CountedBytes,
     /// The part of `memory` that is for the kernel's buffers.
     socket_buffers: CountedBytes,
+    _socket: CountedBytes,
     is_served: bool,
     /// Whether a head is complete, and no other has begun. The client then waits, or sends a body that its request counts.
     has_request: bool,

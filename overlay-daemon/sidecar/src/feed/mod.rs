@@ -6,12 +6,14 @@
 mod session_memory;
 mod sessions;
 mod upstream;
+mod open_feeds;
 mod registry;
 mod reader;
 
 #[cfg(test)]
 mod tests;
 
+pub(super) use open_feeds::OpenFeeds;
 pub(super) use reader::{Next, Reader};
 pub(super) use registry::Feeds;
 pub(super) use upstream::Item;

@@ -1,4 +1,4 @@
-//! Gives the subscription of an application its timer and its memory.
+//! Gives the subscription of an application its timer.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -9,7 +9,6 @@ use axum::http::StatusCode;
 use overlay_protocol::feeds::{self, Feed as _, Interest, Subscription, Topics};
 use overlay_protocol::subscriber::{Doubt, Position, Start};
 use overlay_protocol::time::Millis;
-use overlay_sync::CountedBytes;
 use tokio::time::{Instant, timeout_at};
 
 use super::registry::Feeds;
@@ -22,8 +21,6 @@ use crate::problem::Problem;
 
 /// How long the answer to a request waits for a mesh that is away. httpx gives up after 5 s.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
-/// A reader whose flows take less than this has hardly grown since its admission.
-const FEW_FLOWS_BYTES: usize = 2 << 10;
 
 /// What a reader has for its application.
 pub(crate) type Next = feeds::Next<Line>;
@@ -35,7 +32,6 @@ pub(crate) struct Reader {
     token: BearerToken,
     guard: TokenGuard,
     subscription: Subscription<Feed>,
-    flows_memory: CountedBytes,
 }
 
 impl Reader {
@@ -59,8 +55,7 @@ impl Reader {
             }
         }
         subscription.settle(clock.time());
-        let flows_memory = feeds.budget().count(0);
-        Ok(Self { feeds, token, guard, subscription, flows_memory })
+        Ok(Self { feeds, token, guard, subscription })
     }
 
     /// Where another subscription would go on, right after the last item.
@@ -80,7 +75,6 @@ impl Reader {
 
     /// Waits for the next message, gap or change of its doubt. An error ends the subscription. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Next, Problem> {
-        self.count_flows()?;
         let clock = self.feeds.clock();
         loop {
             let due = self.subscription.poll_timeout();
@@ -108,16 +102,9 @@ impl Reader {
         }
     }
 
-    /// Ends a reader whose flows no longer fit. If it forgot them instead, it could repeat a message or hide a gap.
-    fn count_flows(&mut self) -> Result<(), Problem> {
-        let bytes = self.subscription.flow_bytes();
-        self.flows_memory.set(bytes);
-        let budget = self.feeds.budget();
-        if bytes > FEW_FLOWS_BYTES && memory::is_exhausted(budget) {
-            budget.count_disconnects(1);
-            return Err(memory::used_up(budget));
-        }
-        Ok(())
+    /// What it takes to remember the last message of each publisher on each topic.
+    pub(crate) fn flow_bytes(&self) -> usize {
+        self.subscription.flow_bytes()
     }
 
     /// Whether `problem` says that the sidecar is short of memory, which may soon be over.

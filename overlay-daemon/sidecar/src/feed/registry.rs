@@ -10,6 +10,7 @@ use overlay_protocol::subscriber::{JoinPoint, TableSizes};
 use overlay_service::budget::Budget;
 use overlay_transport::clock::Clock;
 
+use super::open_feeds::OpenFeeds;
 use super::sessions::Sessions;
 use super::upstream::Feed;
 use crate::authorization::BearerToken;
@@ -24,6 +25,7 @@ pub(crate) struct Feeds {
     pod_token: Arc<PodToken>,
     sessions: Arc<Sessions>,
     by_token: Mutex<HashMap<blake3::Hash, Vec<Weak<Feed>>>>,
+    open: Arc<OpenFeeds>,
     readers: AtomicU64,
 }
 
@@ -33,9 +35,15 @@ impl Feeds {
         pod_token: Arc<PodToken>,
         octet_stream: OctetStream,
         budget: Arc<Budget>,
+        open: Arc<OpenFeeds>,
     ) -> Self {
         let sessions = Arc::new(Sessions::new(octet_stream, budget));
-        Self { client, pod_token, sessions, by_token: Mutex::default(), readers: AtomicU64::new(0) }
+        Self { client, pod_token, sessions, by_token: Mutex::default(), open, readers: AtomicU64::new(0) }
+    }
+
+    /// Wakes the readers that are no longer current. Their timers don't count the time for which the machine has slept.
+    pub(crate) fn check_deadlines(&self) {
+        self.open.expire(self.clock().time());
     }
 
     pub(super) fn pod_token(&self) -> &Arc<PodToken> {
@@ -82,6 +90,7 @@ impl feeds::Feeds for TokenFeeds<'_> {
         let client = self.all.client.with_token(self.token.token());
         let (feed, point) = Feed::open(&self.all.sessions, client, topics, start, doubt)?;
         let feed = Arc::new(feed);
+        self.all.open.add(&feed);
         let mut by_token = self.all.by_token.lock().unwrap_or_else(PoisonError::into_inner);
         by_token.retain(|_, feeds| {
             feeds.retain(|feed| feed.strong_count() > 0);

@@ -56,6 +56,7 @@ impl Test {
                 crate::pod_token::PodToken::new(None),
                 OctetStream::Base64,
                 Arc::default(),
+                Arc::default(),
             )),
             listener,
             tasks,

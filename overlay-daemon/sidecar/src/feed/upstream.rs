@@ -21,7 +21,6 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::session_memory::AdmittedReplay;
 use super::sessions::{LiveSession, Sessions};
 use crate::event::{Line, Renderer};
-use crate::memory;
 use crate::problem::Problem;
 
 const LIVE_BYTES: usize = 4 << 20;
@@ -35,8 +34,6 @@ const READERS_TIME: Duration = Duration::from_secs(1);
 const UNREAD_INTERVAL: Duration = Duration::from_secs(1);
 /// What a feed and its task take, even while it waits for a session.
 const FEED_BYTES: usize = 8 << 10;
-/// A feed whose flows take more than this has grown far beyond what it was admitted with.
-const MANY_FLOWS_BYTES: usize = 256 << 10;
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A gap, or a message as JSON. Clones share their memory.
@@ -177,7 +174,8 @@ struct Receiver {
 impl Receiver {
     /// Fills the buffer, and closes it at the end, however that comes.
     async fn run(self, client: Client, topics: Vec<TopicFilter>) {
-        let ended = catch_panic(self.fill(client, topics)).await;
+        let filling = self.sessions.budget.run_shared(Box::pin(self.fill(client, topics)));
+        let ended = catch_panic(filling).await;
         let end = ended.unwrap_or_else(|Panicked| {
             self.sessions.handle_panic();
             self.handle_delay();
@@ -301,12 +299,7 @@ impl Receiver {
             if subscription.state().daemon.is_some() {
                 turn.handle_caught_up(self.sessions.clock.now());
             }
-            let flow_bytes = subscription.state().flow_bytes;
-            flows_memory.set(flow_bytes);
-            // Its readers go on at their positions in a new feed, with their own flows.
-            if flow_bytes > MANY_FLOWS_BYTES && memory::is_exhausted(&self.sessions.budget) {
-                return End::Evicted;
-            }
+            flows_memory.set(subscription.state().flow_bytes);
             if burst_bytes >= BURST_BYTES {
                 burst_bytes = 0;
                 yield_now().await;

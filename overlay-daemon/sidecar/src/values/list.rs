@@ -34,9 +34,10 @@ pub(super) fn respond(
     }
     let members = json_line::to_string(&members);
     let head = format!(r#"{},"values":["#, members.trim_end_matches('}')).into_bytes();
-    let outbox = Outbox::new(&sidecar.budget);
+    let own_memory = permit.own_memory.clone();
+    let outbox = Outbox::new(&sidecar.budget, &own_memory);
     let list = List { head, pages, offset: 0, encoder: Encoder::default(), outbox, _permit: permit };
-    let body = Body::from_stream(stream::unfold(Some(list), List::next));
+    let body = Body::from_stream(sidecar.budget.sheddable_body(&own_memory, stream::unfold(Some(list), List::next)));
     Ok((state_headers(state), [(header::CONTENT_TYPE, "application/json")], body).into_response())
 }
 

@@ -6,11 +6,12 @@ use std::time::{Duration, SystemTime};
 use axum::http::{HeaderMap, header};
 use headers::{ETag, HeaderMapExt, IfNoneMatch};
 use overlay_client::{Topic, TopicFilter, Value, ValueError, ValueState, Values};
+use overlay_service::budget::Shed;
 use tokio::time::{sleep, timeout};
 
 use super::etag;
-use crate::Sidecar;
 use crate::problem::Problem;
+use crate::{Sidecar, memory};
 
 /// The longest time for which a request waits for a change.
 const MAX_WAIT: Duration = Duration::from_secs(3_600);
@@ -84,28 +85,33 @@ pub(super) async fn await_news(
     sidecar: &Sidecar,
     values: &Values,
     key: &Topic,
-    first: &Lookup,
+    first: Lookup,
     wait: Duration,
 ) -> Result<Lookup, Problem> {
-    let _permit = sidecar.subscriptions.evict_and_admit([&TopicFilter::from(key)])?;
-    let news = timeout(wait, next_answer(values, key, first));
-    match sidecar.subscriptions.stopping.run_until_cancelled(news).await {
-        Some(Ok(news)) => Ok(news),
-        Some(Err(_)) | None => Ok(values.get(key).await),
+    let permit = sidecar.subscriptions.evict_and_admit([&TopicFilter::from(key)])?;
+    let known = Gist::of(&first);
+    let time_left = lifetime(&first);
+    // The copy may replace this value, and then only the poll would hold it.
+    drop(first);
+    let news = timeout(wait, Box::pin(next_answer(values, key, known, time_left)));
+    let news = Box::pin(sidecar.subscriptions.stopping.run_until_cancelled(news));
+    match sidecar.budget.run_sheddable(&permit.own_memory, news).await {
+        Ok(Some(Ok(news))) => Ok(news),
+        Ok(Some(Err(_)) | None) => Ok(Box::pin(values.get(key)).await),
+        Err(Shed) => Err(memory::used_up(&sidecar.budget)),
     }
 }
 
-async fn next_answer(values: &Values, key: &Topic, first: &Lookup) -> Lookup {
-    let known = Gist::of(first);
-    let mut watch = values.watch(vec![key.into()]).await?;
-    let mut time_left = lifetime(first);
+async fn next_answer(values: &Values, key: &Topic, known: Gist, mut time_left: Option<Duration>) -> Lookup {
+    // Without the boxes, each waiting poll would keep the memory of these large futures.
+    let mut watch = Box::pin(values.watch(vec![key.into()])).await?;
     loop {
         tokio::select! {
             skipped = watch.skip_changes() => skipped?,
             // While the mesh is away, no daemon says that the value has expired.
             () = async { if let Some(time) = time_left { sleep(time).await } else { pending().await } } => {}
         }
-        let lookup = values.get(key).await;
+        let lookup = Box::pin(values.get(key)).await;
         if Gist::of(&lookup) != known {
             return lookup;
         }

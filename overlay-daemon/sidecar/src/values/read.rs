@@ -49,7 +49,7 @@ pub(crate) async fn get(
     {
         let keys = [(&key).into()];
         let mut guard = sidecar.pod_token.guard(&token, Access::Values(&keys))?;
-        lookup = Box::pin(long_poll::await_news(&sidecar, &values, &key, &lookup, wait)).await?;
+        lookup = Box::pin(long_poll::await_news(&sidecar, &values, &key, lookup, wait)).await?;
         guard.check(Access::Values(&keys))?;
     }
     let (value, state) = lookup?;

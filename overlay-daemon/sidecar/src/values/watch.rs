@@ -8,7 +8,7 @@ use axum::body::{Body, Bytes};
 use axum::extract::{RawQuery, State};
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
-use futures::stream;
+use futures::{FutureExt, stream};
 use overlay_client::ValueError;
 use overlay_client::{TopicFilter, Watch};
 use overlay_protocol::values::Change;
@@ -31,7 +31,7 @@ use crate::pod_token::{Access, TokenGuard};
 use crate::problem::Problem;
 use crate::readiness::Member;
 use crate::subscriptions::Permit;
-use crate::{Sidecar, warning};
+use crate::{Sidecar, memory, warning};
 
 /// The state at which a watch ends by itself.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -89,16 +89,17 @@ pub(crate) async fn list_or_watch(
     let Query { keys, until, heartbeat } = parse(&query.unwrap_or_default())?;
     let hint = keys.iter().find_map(|key| value_json::folder_hint(key.as_str()));
     let permit = sidecar.subscriptions.evict_and_admit(&keys)?;
+    let own_memory = permit.own_memory.clone();
     let values = values(&sidecar, &token).with_timeout(READ_TIMEOUT);
     let Some(until) = until else {
-        let (values, state) = values.list(keys).await?;
+        let (values, state) = memory::run_sheddable(&sidecar.budget, &own_memory, Box::pin(values.list(keys))).await?;
         let mut response = list::respond(&sidecar, &values, &state, hint, permit)?;
         warning::add(&mut response, hint);
         return Ok(response);
     };
     let is_lines = wants_lines(headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default());
     let guard = sidecar.pod_token.guard(&token, Access::Values(&keys))?;
-    let watch = values.watch(keys).await?;
+    let watch = memory::run_sheddable(&sidecar.budget, &own_memory, Box::pin(values.watch(keys))).await?;
     if until == Until::Unknown {
         watch.require_source()?;
     }
@@ -108,8 +109,8 @@ pub(crate) async fn list_or_watch(
         encoder: Encoder::default(),
         changes: Vec::new().into_iter(),
         budget: Arc::clone(&sidecar.budget),
-        changes_memory: sidecar.budget.count(0),
-        outbox: Outbox::new(&sidecar.budget),
+        changes_memory: own_memory.count(0),
+        outbox: Outbox::new(&sidecar.budget, &own_memory),
         heartbeat: Heartbeat::new(heartbeat, CancellationToken::clone(&sidecar.subscriptions.stopping)),
         has_heartbeat_events: heartbeat.is_some(),
         readiness: Member::new(Arc::clone(&sidecar.readiness), None),
@@ -123,7 +124,8 @@ pub(crate) async fn list_or_watch(
         ("cache-control", "no-store, no-transform"),
         ("x-accel-buffering", "no"),
     ];
-    let mut response = (headers, Body::from_stream(stream::unfold(Box::new(events), Events::next))).into_response();
+    let parts = sidecar.budget.sheddable_body(&own_memory, stream::unfold(Box::new(events), Events::next));
+    let mut response = (headers, Body::from_stream(parts)).into_response();
     warning::add(&mut response, hint);
     Ok(response)
 }
@@ -170,7 +172,7 @@ impl Events {
         self.outbox.ready().await;
         let mut part = Vec::with_capacity(512);
         if self.changes.as_slice().is_empty() {
-            match self.heartbeat.wait(self.watch.next_batch_of(self.outbox.part_bytes())).await {
+            match self.wait().await {
                 Waited::Ready(Ok(changes)) => self.changes = changes.into_iter(),
                 Waited::Ready(Err(error)) => {
                     // An open watch gets this error only if its values have outgrown the memory for them.
@@ -214,6 +216,16 @@ impl Events {
         Some((Ok(self.outbox.push(part)), self))
     }
 
+    /// Waits for changes, or for the time of a heartbeat.
+    async fn wait(&mut self) -> Waited<Result<Vec<Change>, ValueError>> {
+        let max_bytes = self.outbox.part_bytes();
+        match self.heartbeat.wait(self.watch.next_batch_of(max_bytes)).await {
+            // A heartbeat says that the last state still holds. After a sleep of the machine, only a new read shows that.
+            Waited::Quiet => self.watch.next_batch_of(max_bytes).now_or_never().map_or(Waited::Quiet, Waited::Ready),
+            waited => waited,
+        }
+    }
+
     /// The copy may replace these entries while the client doesn't read, and then only this watch holds them.
     fn count_unsent_changes(&mut self) {
         let unsent: Vec<Change> = std::mem::take(&mut self.changes).collect();
@@ -223,7 +235,8 @@ impl Events {
         };
         // An idle watch keeps no buffer.
         let unsent = if unsent.is_empty() { Vec::new() } else { unsent };
-        self.changes_memory.set(unsent.capacity() * size_of::<Change>() + unsent.iter().map(bytes_of).sum::<usize>());
+        let unsent_bytes = unsent.capacity() * size_of::<Change>() + unsent.iter().map(bytes_of).sum::<usize>();
+        self.changes_memory.set(unsent_bytes + self.watch.own_bytes());
         self.changes = unsent.into_iter();
     }
 

@@ -22,6 +22,9 @@ use crate::values::records::standing::{Standing, Unknown};
 /// What a key or prefix of a mirror takes, apart from its values.
 const INTEREST_BYTES: u64 = 320;
 
+/// What a pass over a mirror allocates for each entry. A list, an inheritance or a review takes a slot in an index or two.
+const PASS_BYTES: u64 = 48;
+
 /// Names a mirror of a view.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MirrorId(u64);
@@ -64,7 +67,22 @@ impl View {
     #[must_use]
     pub fn memory(&self) -> u64 {
         let interests: usize = self.mirrors.values().map(Mirror::interest_count).sum();
-        self.stores().map(Store::bytes).sum::<u64>() + INTEREST_BYTES * interests as u64
+        let indexes: u64 = self.mirrors.values().map(Mirror::index_bytes).sum();
+        self.stores().map(Store::bytes).sum::<u64>() + INTEREST_BYTES * interests as u64 + indexes
+    }
+
+    /// What one pass over the largest mirror may allocate.
+    #[must_use]
+    pub fn pass_bytes(&self) -> u64 {
+        let entries = self.mirrors.values().map(|mirror| mirror.store().len()).max().unwrap_or(0);
+        PASS_BYTES * entries as u64
+    }
+
+    /// Calls [`Mirror::handle_timeout`] for each mirror.
+    pub fn handle_timeout(&mut self, time: Time) {
+        for mirror in self.mirrors.values_mut() {
+            mirror.handle_timeout(time);
+        }
     }
 
     /// How many values and tombstones the mirrors have.

@@ -110,6 +110,14 @@ tier_memory() {
     OVERLAY_PROGRAMS=$work/optimised tests_in memory --skip="$small_memory_test" --test-threads=2 --nocapture
 }
 
+tier memory-undercount on-demand,release "the sidecar's cases of memory, in a build that sees a quarter of its count; needs root"
+tier_memory_undercount() {
+    need_cgroups && need_rust && need strip:binutils readelf:binutils || return
+    deploy/static lto "$work/undercount/overlay-daemon" undercount || { fail "$tier: the daemon cannot be built"; return; }
+    OVERLAY_PROGRAMS=$work/undercount OVERLAY_UNDERCOUNT=1 tests_in memory sidecar:: growth:: returning:: loads:: \
+        --skip=daemon --test-threads=2 --nocapture
+}
+
 tier memory-small ci "one quick case of the tier memory, without optimisation: slow subscribers of a sidecar; needs root"
 tier_memory_small() { tests_in memory "$small_memory_test" cgroup:: --nocapture; }
 

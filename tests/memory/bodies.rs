@@ -13,6 +13,30 @@ impl Body for Vec<u8> {
     }
 }
 
+/// The last bytes of a body.
+#[derive(Default)]
+pub(crate) struct Tail(Vec<u8>);
+
+impl Tail {
+    const KEPT_BYTES: usize = 512;
+
+    pub(crate) fn has(&self, text: &str) -> bool {
+        memchr::memmem::find(&self.0, text.as_bytes()).is_some()
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.0.clear();
+    }
+}
+
+impl Body for Tail {
+    fn extend(&mut self, bytes: &[u8]) -> Result<()> {
+        self.0.extend_from_slice(bytes);
+        self.0.drain(..self.0.len().saturating_sub(Self::KEPT_BYTES));
+        Ok(())
+    }
+}
+
 /// The hash of a body, or of its end.
 #[derive(Clone, Default)]
 pub(crate) struct Digest {

@@ -49,6 +49,10 @@ impl<B: Body> Exchange<B> {
         self.stream.is_none()
     }
 
+    pub(crate) fn unsent_bytes(&self) -> usize {
+        self.unsent.len()
+    }
+
     /// The cause that a refusal names.
     pub(crate) fn cause(&self) -> Option<String> {
         let problem: Value = serde_json::from_slice(&self.text).ok()?;

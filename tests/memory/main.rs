@@ -1,7 +1,8 @@
 //! Tests that load a daemon or a sidecar in a real memory cgroup, and so need root.
 //!
 //! A case passes if the program stays within its limit by the kernel's account, if each client is served or is told
-//! why not, and if a bystander gets all its messages. Only `footprints` asks a program how much memory it uses.
+//! why not, and if a bystander gets all its messages. Only the checks of their counts ask the programs how
+//! much memory they use.
 
 mod cgroup;
 mod container;
@@ -12,12 +13,15 @@ mod sessions;
 mod publisher;
 mod programs;
 mod stored;
+mod count;
 mod bystander;
 mod daemon;
 mod many_sidecars;
 mod sidecar;
 mod large_loads;
 mod needless_refusals;
+mod growth;
+mod returning;
 mod loads;
 mod uncounted;
 mod footprints;

@@ -8,12 +8,13 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use overlay_protocol::config::{DaemonConfig, Peer, PeersConfig, Profile};
+use overlay_protocol::identity::TopicFilter;
 use overlay_protocol::transport::Transport;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::files::replace;
 use overlay_tests::process::Process;
 use overlay_tests::programs::{built, repository};
-use overlay_tests::trust::NODE;
+use overlay_tests::trust::{Authority, NODE};
 use overlay_tests::wait::{self, Poll};
 use tempfile::TempDir;
 
@@ -72,7 +73,34 @@ pub(crate) fn peer_of(daemon: &Daemon, profile: Profile) -> Result<Daemon> {
 
 /// Starts a daemon that has capacity for all that a sidecar asks of it.
 pub(crate) fn large_daemon() -> Result<Daemon> {
-    Daemon::start(Profile::Macronode, remove_time_from_limits)
+    daemon_with(&[])
+}
+
+/// Like [`large_daemon`], but with `sources`.
+pub(crate) fn daemon_with(sources: &[TopicFilter]) -> Result<Daemon> {
+    Daemon::start(Profile::Macronode, |config| {
+        remove_time_from_limits(config);
+        config.values.sources = sources.to_vec();
+    })
+}
+
+/// Kills a daemon, and starts an empty one with `sources` at the same address.
+pub(crate) fn restart(daemon: &mut Daemon, sources: &[TopicFilter]) -> Result<()> {
+    daemon.process.kill()?;
+    let peers = PeersConfig::new("target", Vec::new());
+    *daemon = Daemon::start_in_mesh(Profile::Macronode, Arc::clone(&daemon.authority), peers, |config| {
+        remove_time_from_limits(config);
+        config.values.sources = sources.to_vec();
+        config.overlay.listen = daemon.address;
+    })?;
+    Ok(())
+}
+
+/// A token with all permissions, which differs for each `number`.
+pub(crate) fn numbered_token(daemon: &Daemon, number: usize) -> Result<String> {
+    let mut claims = Authority::claims(CLIENT)?;
+    claims.exp += 1_000 * number as u64;
+    Ok(String::from_utf8(daemon.authority.token(&claims)?.to_vec())?)
 }
 
 /// Lets a daemon fill at the machine's speed, and stay full however long a case takes. All sizes keep their defaults.
@@ -125,6 +153,7 @@ impl Sidecar {
             command.current_dir(folder.path()).args(launcher).arg(program);
             command.args(["sidecar", "--listen", "127.0.0.1:0", "--connect", &daemon.address.to_string()]);
             command.args(["--identity", NODE, "--certificate", "tls.crt", "--key", "tls.key", "--ca", "ca.crt"]);
+            command.env("OVERLAY_METRICS_LISTEN", "127.0.0.1:0");
         })?;
         let address = listening_address(&mut process)?;
         let token = String::from_utf8(daemon.token(CLIENT)?.to_vec())?;

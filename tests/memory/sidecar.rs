@@ -3,7 +3,6 @@
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use overlay_tests::daemon::Daemon;
-use overlay_tests::trust::Authority;
 use overlay_tests::wait;
 use rustix::process::Signal;
 
@@ -11,9 +10,9 @@ use crate::bodies::{Digest, Events, Tally};
 use crate::container::Container;
 use crate::exchange::{Body, Exchange, ensure_admitted};
 use crate::pace::Client;
-use crate::programs::{Sidecar, large_daemon};
+use crate::programs::{Sidecar, large_daemon, numbered_token};
 use crate::publisher::Publisher;
-use crate::sessions::{CLIENT, Dialer};
+use crate::sessions::Dialer;
 use crate::stored::{KEYS_IN_A_BATCH, batch_of_values, content};
 use crate::{KIB, MIB, bystander, pace};
 
@@ -130,9 +129,7 @@ fn serve_subscribers(pod: &Pod, subscribers: usize, large_bytes: usize) -> Resul
 fn the_feeds_of_many_tokens_get_one_large_message() -> Result<()> {
     run(DEFAULT_LIMIT, |pod| {
         let subscribe = |number: usize, since: &str| {
-            let mut claims = Authority::claims(CLIENT)?;
-            claims.exp += 1_000 * number as u64;
-            let token = String::from_utf8(pod.daemon.authority.token(&claims)?.to_vec())?;
+            let token = numbered_token(pod.daemon, number)?;
             let request = format!("GET /messages?topic=news&positions=false{since}");
             pod.sidecar.begin_as(&token, &request, "", Bytes::new(), Events::default())
         };

@@ -73,7 +73,7 @@ fn request_records(address: SocketAddr, count: usize) -> Result<Vec<Exchange<Vec
 }
 
 async fn serve() -> Result<()> {
-    let allocator = Allocator::Returning { start: || true };
+    let allocator = Allocator::Returning { start: || true, allocated: || None };
     let budget = Arc::new(Budget::of_process(ByteCounter::default(), None, allocator, ()));
     let of_route = Arc::clone(&budget);
     let hold_record = async move || {

@@ -33,6 +33,7 @@ mod permissions;
 mod proxies;
 mod publishing;
 mod requests;
+mod sleep;
 mod starting;
 mod stopping;
 mod subscriptions;

@@ -8,6 +8,7 @@ mod shapes;
 mod operations;
 mod caller;
 mod subscriber;
+mod troubles;
 mod daemon;
 
 use std::cell::Cell;
@@ -28,7 +29,7 @@ use crate::programs::{Sidecar, large_daemon};
 use crate::sessions::Dialer;
 use crate::sidecar::{DEFAULT_LIMIT, SMALL_LIMIT};
 use crate::stored::content;
-use crate::{MIB, bystander, pace};
+use crate::{MIB, bystander, count, pace};
 use caller::{Caller, Conduct};
 use operations::{Examples, NUMBER, Operation, Request};
 use shapes::Shape;
@@ -256,6 +257,7 @@ impl Site<'_> {
         }
         crowd.iter().try_for_each(Caller::check)?;
         self.container.ensure_within_limit()?;
+        count::ensure_complete(self.sidecar)?;
         Ok(crowd)
     }
 

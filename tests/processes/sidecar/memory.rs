@@ -156,6 +156,43 @@ fn uploads_beyond_the_budget_get_503_and_the_others_end() -> Result<()> {
     Ok(())
 }
 
+/// The buffer for such a body has the largest size from the start, which is more than the whole budget.
+#[test]
+#[ignore = "needs the right to create namespaces: tests/run processes"]
+fn values_without_a_length_end_no_subscription() -> Result<()> {
+    let target = start(VERSION_2, 18)?;
+    let mut bystander = target.subscribe("topic=news", &[])?;
+    let (status, _stream) = begin(&target, "POST /values", "expect: 100-continue\r\ntransfer-encoding: chunked\r\n")?;
+    assert_eq!(status, 100);
+    // A scrape reads the allocator's figure at the latest when the sidecar reads its limit.
+    write_cgroup(&target, VERSION_2, "20971520")?;
+    wait::until_true("the new budget", || Ok(metric(&target, "memory_budget_bytes")? == f64::from(14 << 20)))?;
+    assert_eq!(target.publish("news", "hello", &[("content-type", "text/plain")])?.status(), 200);
+    ensure!(bystander.any(|line| line.is_ok_and(|line| line.contains(r#""data":"hello""#))));
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs the right to create namespaces: tests/run processes"]
+fn a_lowered_limit_ends_the_newest_subscriptions_and_the_log_says_when_that_is_over() -> Result<()> {
+    let target = start(VERSION_2, 128)?;
+    let mut bystander = target.subscribe("topic=news", &[])?;
+    let crowd = (0..600).map(|_| begin(&target, "GET /messages?topic=news", "")).collect::<Result<Vec<_>>>()?;
+    ensure!(crowd.iter().all(|(status, _)| *status == 200));
+    // The feed's large receive buffer stays, and takes 6 MiB of this budget of 14 MiB.
+    write_cgroup(&target, VERSION_2, "20971520")?;
+    wait::until_true("the new budget", || Ok(metric(&target, "memory_budget_bytes")? == f64::from(14 << 20)))?;
+    assert_eq!(target.publish("news", "hello", &[("content-type", "text/plain")])?.status(), 200);
+    ensure!(bystander.any(|line| line.is_ok_and(|line| line.contains(r#""data":"hello""#))));
+    let ended = metric(&target, "memory_disconnects_total")?;
+    ensure!((1.0..600.0).contains(&ended), "{ended} subscriptions were ended");
+
+    let log = || Ok(target.sidecar.process.log());
+    wait::until_text("open responses are ended (1 so far): raise its memory limit (spec.sidecar.resources", log)?;
+    drop(crowd);
+    wait::until_text("the memory budget has room again", log)
+}
+
 #[test]
 #[ignore = "needs the right to create namespaces: tests/run processes"]
 fn unread_lists_share_their_values_and_keep_those_of_their_moment() -> Result<()> {

@@ -17,7 +17,7 @@ use overlay_protocol::session::{MAX_PING_BYTES, MAX_STREAMS};
 use overlay_protocol::status::{Rejection, Status};
 
 const PROTOCOL: &str =
-    concat!(include_str!("../../docs/client-protocol.md"), include_str!("../../docs/peer-protocol.md"));
+    concat!(include_str!("../../docs/client-protocol.md"), include_str!("../../docs/design/peer-protocol.md"));
 
 fn request(flags: Flags, app: AppProto, corr_id: u64, payload: Bytes) -> Frame {
     Frame::new(flags, app, TenantId(0), corr_id, payload)

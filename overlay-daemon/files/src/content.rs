@@ -9,6 +9,9 @@ use overlay_client::content::{InvalidJson, JsonCheck, flag_warning, is_json, sto
 use overlay_client::{ObjectName, Value, Version};
 
 /// The content type of a folder. Its content is a tar archive that has only files and folders.
+///
+/// The archive is not compressed. Its entries are in the order of their names, without times and owners, and with the
+/// modes 644 and 755. A value with any other content type is one file, even an ordinary `.tar`.
 pub const FOLDER_TYPE: &str = "application/vnd.overlay.folder.v1+tar";
 /// What the content types of all versions of that format begin with.
 const ANY_FOLDER_TYPE: &str = "application/vnd.overlay.folder.";

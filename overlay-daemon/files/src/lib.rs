@@ -1,4 +1,4 @@
-//! Files as values. `docs/files.md` is the manual, and `docs/files-design.md` has the design.
+//! Files as values. `docs/files.md` is the manual, and `docs/design/files.md` has the design.
 //!
 //! | Part | Does | Command |
 //! | --- | --- | --- |

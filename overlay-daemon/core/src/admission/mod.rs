@@ -22,8 +22,8 @@
 //! it only then.
 //!
 //! `node/limits/admission.rs` applies the quotas, together with the limits on sessions and memory.
-//! `node/publish/bottlenecks.rs` calls the throttle. `docs/full-links.md` says how gossip finds out that daemons have
-//! fallen behind.
+//! `node/publish/bottlenecks.rs` calls the throttle. `docs/design/flow-control.md` says how gossip finds out that
+//! daemons have fallen behind.
 //!
 //! Other modules answer 429 when a resource of their own is used up:
 //!

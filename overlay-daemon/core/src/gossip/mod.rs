@@ -4,7 +4,7 @@
 //! Messages spread by Plumtree (Leitão, Pereira and Rodrigues, SRDS 2007): they are pushed along one tree for each
 //! origin, and a daemon asks for those that the push did not bring. Daemons do not announce ids but counts, as in
 //! Scuttlebutt (van Renesse and others, LADIS 2008): "I have the messages of origin A up to number 17".
-//! `docs/completeness.md` has the reasoning.
+//! `docs/design/messages.md` has the reasoning.
 //!
 //! These words are used throughout:
 //!

@@ -1,7 +1,7 @@
 //! Values: a key-value store that every daemon has in memory, and that clients read, watch and write.
 //!
 //! There is no leader. Any daemon accepts a write, the higher version wins, and changes flood the mesh. The hard part
-//! is to tell each reader honestly whether it may lack something. `docs/values-design.md` has the invariants, and why
+//! is to tell each reader honestly whether it may lack something. `docs/design/values.md` has the invariants, and why
 //! they hold.
 //!
 //! These words are used throughout, and the module in brackets explains each:

@@ -1,5 +1,5 @@
-//! The payloads of frames on the streams of objects. Their layouts are in `docs/client-protocol.md` and
-//! `docs/peer-protocol.md`.
+//! The payloads of frames on the streams of objects. `docs/client-protocol.md` has the layouts of those that clients
+//! use. The others are only for peers, and this file defines them.
 
 use std::ops::Range;
 

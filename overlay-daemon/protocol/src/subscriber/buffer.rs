@@ -3,8 +3,11 @@
 //! join it without missing anything.
 //!
 //! A reader with counts joins by one rule, whether it resumes or moves from another feed: at the last place before which
-//! it has had everything, and only if the feed knows all origins of its position. `docs/completeness.md` has the argument
-//! and an example.
+//! it has had everything, and only if the feed knows all origins of its position. `docs/design/messages.md` has the
+//! argument.
+//!
+//! For example, a feed begins with the counts A = 5 and B = 1, and gets A6, B2, B3 and A7. A reader with the counts
+//! A = 7 and B = 2 joins it after B2. That reader gets B3, and skips A7.
 //!
 //! A message that has overtaken another comes without its number. A reader that is ahead of the feed can't tell whether it
 //! has had such a message. So it does not join, or leaves when one comes, and asks a daemon, which knows all numbers. It

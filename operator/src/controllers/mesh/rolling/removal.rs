@@ -4,7 +4,7 @@
 //! that it has dropped the removed ones, and the operator doesn't write the peers file of a static peer. In both cases,
 //! the others would take the removed daemons for the far side of a partition, and readers would not be current.
 //!
-//! `overlay-daemon/docs/completeness.md` says why the daemons can't resolve that themselves.
+//! `overlay-daemon/docs/design/messages.md` says why the daemons can't resolve that themselves.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

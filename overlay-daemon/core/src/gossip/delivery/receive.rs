@@ -326,6 +326,10 @@ fn check_label(cx: &mut Context, arrival: &Arrival) -> Option<Label> {
 }
 
 /// When a message was published. It is not older than its publisher's previous message, whatever its sender says.
+///
+/// The age of a pushed message counts from when this daemon reads it. If the daemon was frozen meanwhile, the message
+/// seems too young, and a subscription with `since` may get it. Going by the origin's wall clock instead would skip
+/// messages whenever that clock is slow.
 fn plausible_publication_time(cx: &Context, arrival: &Arrival) -> Millis {
     if arrival.route == Route::Pushed {
         return arrival.published_at;

@@ -1,6 +1,6 @@
 //! A daemon must know which messages it lacks, and whether there may be some that it has not even heard of. The ledger
-//! is the bookkeeping that answers both questions for one tenant. `docs/completeness.md` states the invariant, and why
-//! these rules keep it.
+//! is the bookkeeping that answers both questions for one tenant. `docs/design/messages.md` states the invariant, and
+//! why these rules keep it.
 //!
 //! | Module | Question |
 //! | --- | --- |

@@ -17,7 +17,8 @@ use crate::gossip::message::Message;
 use crate::gossip::state::context::Context;
 use crate::outbox::TrafficClass;
 
-/// As a [`Usage`], this is 32 KiB a second.
+/// As a [`Usage`], this is 32 KiB a second. One flow gets at most half of it, which is about 50 messages of 100 bytes a
+/// second, or 13 of 1 KiB.
 const ALLOWANCE_BYTES: u64 = 256 << 10;
 /// An older message is left to be fetched, because a push does not tell its age.
 const MAX_AGE_MS: u64 = 10_000;

@@ -13,7 +13,7 @@ use crate::simulator::world::At;
 
 /// How long slow links may need for what the mesh has accepted. The history lasts 120 s.
 const MAX_DRAIN_MS: u64 = 90_000;
-/// A daemon lags once it has lacked a message for so long (`docs/full-links.md`).
+/// A daemon lags once it has lacked a message for so long (`docs/design/flow-control.md`).
 const LAG_MS: u64 = 2_000;
 const SLOW: Bounds =
     Bounds { recovery_ms: MAX_DRAIN_MS, stall_ms: MAX_DRAIN_MS, steady_lag_ms: 10_000, ..Bounds::OVERLOAD };

@@ -1,4 +1,4 @@
-//! The records with which two daemons keep their tables equal. `docs/peer-protocol.md` has the bytes.
+//! The records with which two daemons keep their tables equal.
 //!
 //! Each side sends `Hello` when its stream opens, and `Compare` with digests of its table. The other side answers with
 //! numbered `Entries`: first those in which the tables differ, and then every change. `Ack` acknowledges them.

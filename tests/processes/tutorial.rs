@@ -84,7 +84,9 @@ fn the_requirement_holds_on_a_laptop() -> Result<()> {
     let page = "overlay-daemon/docs/requirement.md";
     let text = fs::read_to_string(programs::repository().join(page))?;
     let mut steps = Vec::new();
-    for heading in text.lines().filter(|line| line.starts_with("## ")) {
+    // The sections from this one on have no commands.
+    let (walkthrough, _) = text.split_once("## How this fits RustyOnions\n").context("the page lacks a heading")?;
+    for heading in walkthrough.lines().filter(|line| line.starts_with("## ")) {
         steps.extend(manual::steps(page, heading)?);
     }
     follow(&steps)

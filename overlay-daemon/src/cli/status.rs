@@ -30,14 +30,16 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a report, in bytes.
 const MAX_REPORT: usize = 64 << 20;
 
-/// A daemon's report (`docs/client-protocol.md`, Admin). Unknown members are ignored.
+/// A daemon's report, as `core/src/node/report.rs` builds it. Members that the table does not show are ignored.
 #[derive(Debug, Deserialize)]
 struct Report {
     daemon: DaemonReport,
     ready: bool,
     conditions: Vec<ConditionReport>,
     current: bool,
+    /// Why the daemon is not current.
     doubt: Option<CauseReport>,
+    /// Why it has throttled publishers in the last 30 s. The reason is `links` or `mesh`.
     throttling: Option<CauseReport>,
     peers: Vec<PeerReport>,
     #[serde(default)]
@@ -94,7 +96,9 @@ struct PeerReport {
 #[derive(Debug, Deserialize)]
 struct ApplicationReport {
     name: String,
+    /// The requests a second that are reserved for the application.
     rps: u32,
+    /// How many of its requests were admitted.
     requests: u64,
     rejected: u64,
 }
@@ -102,23 +106,34 @@ struct ApplicationReport {
 #[derive(Debug, Deserialize)]
 struct SessionReport {
     id: u64,
+    /// `peer`, `client`, `local`, or `transfer` for a peer's session for objects.
     kind: String,
+    /// The configured name of the peer.
     peer: Option<String>,
     /// The name of a daemon that is not configured as a peer.
     daemon: Option<String>,
     application: Option<String>,
+    /// The address from which the session was dialed, if this daemon accepted it.
     address: Option<String>,
     published: Volume,
+    /// What the session has published in the last 30 to 60 s.
     recently_published: Volume,
+    /// A SPIFFE id, or `local`.
     identity: String,
+    /// `idle`, `handshake`, `active`, `backoff` or `closed`.
     state: String,
+    /// `in` or `out`.
     direction: String,
+    /// `tcp+tls`, `quic`, `tor` or `unix`.
     transport: String,
+    /// The key exchange: `hybrid`, `classical` or `none`.
     group: String,
     age_ms: u64,
+    /// The time since the last frame in either direction.
     idle_ms: u64,
     queued_frames: u64,
     streams: u64,
+    /// The age of the message that the session's slowest subscription gets next.
     lag_ms: u64,
 }
 
@@ -127,6 +142,7 @@ struct SessionReport {
 struct MessagesReport {
     held: u64,
     bytes: u64,
+    /// How far back a subscriber can begin without a gap, while the daemon is current.
     history_ms: u64,
 }
 

@@ -13,6 +13,8 @@ from mesh import PROGRAMS
 
 ROOT = HERE.parents[1]
 PAGE = (ROOT / "overlay-daemon/docs/libraries.md").read_text()
+PYTHON_PAGE = (ROOT / "overlay-daemon/sdk/python/README.md").read_text()
+RUST_PAGE = (ROOT / "overlay-daemon/client/README.md").read_text()
 FILES = {"python": "main.py", "js": "main.mjs", "go": "main.go"}
 # No command may look for our module anywhere else. The suite's build has downloaded and verified its dependencies.
 OFFLINE_GO = {"GOPROXY": "off", "GOSUMDB": "off"}
@@ -24,8 +26,8 @@ def blocks(page, language):
     return re.findall(rf"^```{language}\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
 
 
-def section(heading):
-    return PAGE.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+def section(heading, page=PAGE):
+    return page.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
 
 
 def shell(folder, script, **environment):
@@ -138,14 +140,15 @@ def test_the_example_for_tests_needs_no_sidecar(tmp_path):
 
 
 def test_the_example_for_asyncio_works(tmp_path):
-    (example,) = blocks(section("Forks and asyncio"), "python")
+    (example,) = blocks(section("asyncio", PYTHON_PAGE), "python")
     source = f"import asyncio\nasync def fetch_price(key): return 3\n{example}asyncio.run(main())"
     assert run_example(tmp_path, "python", source, **use_built_package(tmp_path, "python")) == "3\n"
 
 
 def test_the_examples_for_rust_work(tmp_path):
     source = (HERE / "rust/page.rs").read_text()
-    assert [textwrap.indent(example, "    ") in source for example in blocks(PAGE, "rust")] == [True, True]
+    examples = blocks(PAGE + RUST_PAGE, "rust")
+    assert [textwrap.indent(example, "    ") in source for example in examples] == [True, True]
     printed = shell(tmp_path, f"timeout 120 {PROGRAMS}/overlay-operator local --quiet -- {PROGRAMS}/library-page")
     assert printed == "None, current: true\n3 4\n"
 
@@ -165,7 +168,7 @@ def test_a_project_in_rust_finds_all_our_crates_in_its_own_folder(tmp_path, work
 
 
 def test_no_example_of_the_page_is_left_out():
-    headings = ["Cache", "Statistics", "Values", "Messages", "Current", "Test your code", "Forks and asyncio"]
+    headings = ["Cache", "Statistics", "Values", "Messages", "Current", "Test your code"]
     for language in FILES:
         assert blocks(PAGE, language) == [block for each in headings for block in blocks(section(each), language)]
 

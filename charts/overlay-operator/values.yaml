@@ -48,7 +48,7 @@ crd:
 injection:
   # Let the cluster add the sidecar to new pods with the label overlay.rustyonions.io/sidecar. Needs Kubernetes 1.36;
   # older clusters get no policy, and `overlay-operator inject` adds it to manifests instead. To turn it off in a hurry,
-  # or in one namespace only, see docs/sidecar-injection.md#turn-it-off in the chart.
+  # or in one namespace only, see docs/troubleshooting.md#turn-injection-off in the chart.
   enabled: true
   # Where the cluster adds sidecars, refuse pods that have the label but get none, because their OverlayNode is missing
   # or hasn't started yet. Their controllers try again. With false, such pods run without a sidecar for good.

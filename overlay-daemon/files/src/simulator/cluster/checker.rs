@@ -23,7 +23,7 @@ pub(super) enum Situation {
     Exempt(Limit),
 }
 
-/// The limits that `operator/docs/rollouts.md` and `overlay-daemon/docs/edge-cases.md#rollouts` name.
+/// The limits of a rollout. `operator/docs/rollouts.md` names those that change what a user does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Limit {
     /// A canary that fails for a reason of its own rolls a good change back, until somebody retries it.

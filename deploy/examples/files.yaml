@@ -21,7 +21,7 @@ spec:
       - serviceAccount: app
         files:
           - {key: conf/settings}
-        # The files need none of these rights. They are for the other steps of the tutorial.
+        # The files need none of these rights. They let you try values and messages too.
         values: {read: ["flags/*", "settings/*"], write: ["flags/*"]}
         publish: [news, prices]
         subscribe: [news, prices]
@@ -54,8 +54,8 @@ spec:
           command: [sh, -c, "while cat /etc/settings/greeting.txt; do sleep 2; done"]
           volumeMounts:
             - {name: settings, mountPath: /etc/settings}
-          # The program counts as broken if its greeting is empty. Use such a probe only with a rollout, which the
-          # tutorial turns on. Otherwise one bad change makes all pods unready.
+          # The program counts as broken if its greeting is empty. Use such a probe only with a rollout, as in
+          # operator/docs/rollouts.md#try-it. Otherwise one bad change makes all pods unready.
           readinessProbe:
             exec: {command: [sh, -c, "test -s /etc/settings/greeting.txt"]}
             periodSeconds: 2

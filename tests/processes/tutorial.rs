@@ -1,4 +1,4 @@
-//! What the README, the tutorial, two guides, and the pages on the examples and the requirement do on a laptop: each
+//! What the README, the tutorial, some guides, and the pages on the examples and the requirement do on a laptop: each
 //! command as it stands there, with the output that they show.
 
 use std::fs;
@@ -21,12 +21,12 @@ fn the_first_commands_of_the_readme_work() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs curl, pgrep, and Python with venv: tests/run processes"]
+#[ignore = "needs pgrep, and Python with venv: tests/run processes"]
 fn the_tutorial_works_on_a_laptop() -> Result<()> {
     // The default port of the shop's database may be taken.
     let database = format!("export DATABASE=127.0.0.1:{}", free_ports::<1>()?[0]);
     let mut steps = vec![Step { command: database, shown: Vec::new() }];
-    for heading in ["## Start a mesh", SHOP, "## Send a message", "## Read a flag", "## Get a file"] {
+    for heading in ["## Start a mesh", SHOP] {
         steps.extend(manual::steps("operator/docs/tutorial.md", heading)?);
     }
     follow(&steps)
@@ -64,6 +64,11 @@ fn the_guide_to_messages_works() -> Result<()> {
 #[ignore = "needs curl: tests/run processes"]
 fn the_guide_to_values_works() -> Result<()> {
     follow_guide("overlay-daemon/docs/values.md", &["## Set and delete", "## Read", "## Watch"])
+}
+
+#[test]
+fn the_example_of_a_config_map_works_on_a_laptop() -> Result<()> {
+    follow(&manual::steps("operator/docs/local.md", "## ConfigMaps and files")?)
 }
 
 #[test]

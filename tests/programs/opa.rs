@@ -42,7 +42,7 @@ fn long_polls_for_its_bundle() -> Result<()> {
     release(1, 0)?;
 
     // The manual has the configuration. Without long polling, this one would ask again only after a day.
-    let page = fs::read_to_string(programs::repository().join("overlay-daemon/docs/file-recipes.md"))?;
+    let page = fs::read_to_string(programs::repository().join("overlay-daemon/docs/files.md"))?;
     let config =
         page.split("```yaml\n").find(|block| block.starts_with("# opa.yaml")).and_then(|it| it.split("```").next());
     let config = config.context("the manual has no configuration for OPA")?;

@@ -1,4 +1,4 @@
-# See operator/docs/helm-charts.md#let-helm-fail.
+# See operator/docs/rollouts.md#let-helm-fail.
 apiVersion: v2
 name: helm-hook
 description: Makes helm upgrade fail unless all pods apply the new version of a ConfigMap

@@ -1,5 +1,5 @@
-//! What the tutorial and the page of the example applications do on a cluster: every command as it stands there, with the
-//! output that they show.
+//! What the tutorial, the guides to ConfigMaps and rollouts, and the page of the example applications do on a cluster:
+//! every command as it stands there, with the output that they show.
 
 use std::path::PathBuf;
 
@@ -16,7 +16,10 @@ const PYTHON: &str = "docker.io/library/python:3.15-slim";
 
 pub(crate) fn caches_a_price_and_changes_a_file_in_pods(world: &World) -> Result<()> {
     world.cluster.load(BUSYBOX, &["/bin/sh", "/bin/cat", "/bin/sleep"].map(PathBuf::from))?;
-    follow(world, "tutorial", &manual::steps("operator/docs/tutorial.md", "## Move to a cluster")?)
+    let mut steps = manual::steps("operator/docs/tutorial.md", "## Move to a cluster")?;
+    steps.extend(manual::steps("operator/docs/config-maps.md", "## Try it")?);
+    steps.extend(manual::steps("operator/docs/rollouts.md", "## Try it")?);
+    follow(world, "tutorial", &steps)
 }
 
 /// The examples for Node.js and Go are left out, because nothing stands in for their images.

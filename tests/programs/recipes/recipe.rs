@@ -7,7 +7,7 @@ use std::{env, fs};
 use anyhow::{Context, Result};
 use overlay_tests::programs::repository;
 
-const PAGE: &str = "overlay-daemon/docs/file-recipes.md";
+const PAGE: &str = "overlay-daemon/docs/files.md";
 
 /// The two shell commands of a recipe.
 pub(crate) struct Recipe {
@@ -21,7 +21,7 @@ impl Recipe {
     /// Reads the recipe under a heading, and moves its paths into `root` and its URL to `port`.
     pub(crate) fn read(heading: &str, root: &Path, port: u16) -> Result<Self> {
         let page = fs::read_to_string(repository().join(PAGE))?;
-        let block = between(&page, &format!("## {heading}\n\n```sh\n"), "\n```").context("the page has no recipe")?;
+        let block = between(&page, &format!("### {heading}\n\n```sh\n"), "\n```").context("the page has no recipe")?;
         let mut block = block.replace(":9090/", &format!(":{port}/"));
         for folder in ["/run/", "/etc/"] {
             block = block.replace(folder, &format!("{}{folder}", root.display()));

@@ -51,7 +51,7 @@ const UNCONFIRMED: &str = "has a program that does not confirm a version, so a b
                            rollout: use notify in files, or check the files by their path in the command of its readinessProbe";
 
 // The remedies for a pod with a checksum annotation.
-const TURN_OFF: &str = "turn it off, as operator/docs/helm-charts.md#the-checksum-annotation describes";
+const TURN_OFF: &str = "turn it off, as operator/docs/config-maps.md#the-checksum-annotation describes";
 const USE_LATEST: &str = "keep it, and set rollout.newTemplates to Latest, or they restart with the previous version";
 const REPLACE_SIGNAL: &str = "keep it, set rollout.newTemplates to Latest, and remove signal from files, or new pods \
                               start with the previous version while old pods load an untested one";

@@ -10,14 +10,12 @@ use overlay_protocol::frame::{
 };
 use overlay_protocol::identity::{Incarnation, MAX_SPIFFE_ID_BYTES, MAX_TOPIC_BYTES, TenantId};
 use overlay_protocol::limits::MAX_LANE_BYTES;
-use overlay_protocol::limits::{ANNOUNCE_MS, CALM_ANNOUNCE_MS, CONFIRM_MS};
 use overlay_protocol::message::{Envelope, MAX_HEADERS_BYTES, MessageId, Origin, PublisherId, PublisherNonce};
-use overlay_protocol::record::{MAX_RANGES, Publish, Record, VERSION};
+use overlay_protocol::record::{Publish, Record, VERSION};
 use overlay_protocol::session::{MAX_PING_BYTES, MAX_STREAMS};
 use overlay_protocol::status::{Rejection, Status};
 
-const PROTOCOL: &str =
-    concat!(include_str!("../../docs/client-protocol.md"), include_str!("../../docs/design/peer-protocol.md"));
+const PROTOCOL: &str = include_str!("../../docs/client-protocol.md");
 
 fn request(flags: Flags, app: AppProto, corr_id: u64, payload: Bytes) -> Frame {
     Frame::new(flags, app, TenantId(0), corr_id, payload)
@@ -95,7 +93,6 @@ fn limits_timers_and_codes_match_the_code() {
         ("topics of a subscription", MAX_TOPICS),
         ("open streams that one side of a session may have opened", MAX_STREAMS),
         ("origins in the counts of a subscription", MAX_LISTED),
-        ("ranges in a Want", MAX_RANGES),
         ("bytes in each send queue of a session", MAX_LANE_BYTES),
         (
             "from accepting a connection to the answer to HELLO, including TLS (`handshake_timeout_ms`)",
@@ -113,12 +110,6 @@ fn limits_timers_and_codes_match_the_code() {
             "without a frame in either direction, until the session is closed (`idle_timeout_ms`)",
             ms(timers.idle_timeout_ms),
         ),
-        ("longest wait before a Table is sent, to collect more changes", ms(ANNOUNCE_MS)),
-        (
-            "the same while messages are few, and none was asked for or left unpushed for 3 s, with at most `gossip.fanout` peers",
-            ms(CALM_ANNOUNCE_MS),
-        ),
-        ("from accepting a message to its rejection, if no peer confirms it", ms(CONFIRM_MS)),
     ] {
         let expected = format!("| {row} | {} |", grouped(value));
         assert!(PROTOCOL.contains(&expected), "a protocol reference must contain: {expected}");

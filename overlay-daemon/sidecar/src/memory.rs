@@ -14,6 +14,15 @@
 //! | idempotency keys | `idempotency` |
 //! | whatever these miss | the budget, which asks the allocator and the kernel |
 //!
+//! A *step* parses or renders a client's bytes without a wait. `steps` checks these bounds with a counting allocator.
+//!
+//! | Step | Takes at most | From |
+//! | --- | --- | --- |
+//! | publishing or rendering a message | three times its size, and its attributes | [`STEP_BYTES`] |
+//! | reading a head; rendering a value | that reserve | the reserve |
+//! | reading the form of a subscription | see `Parameters::bytes_to_parse` | the reserve, and then the budget |
+//! | reading many values | see `Input::bytes_to_load` | the budget |
+//!
 //! All work that lasts runs through [`Budget::run_sheddable`], [`Budget::sheddable_body`] or [`Budget::run_shared`].
 
 use std::pin::Pin;

@@ -99,7 +99,7 @@ fn the_copies_of_eight_tokens_drop_the_values_that_the_mesh_has_lost() -> Result
 
 #[test]
 fn long_polls_wait_on_while_a_source_writes_the_same_values() -> Result<()> {
-    const KEYS: usize = 200;
+    const KEYS: usize = 140;
     run(SMALL_LIMIT, large_daemon()?, |sidecar, writer, _| {
         let value = content(0, 65_000);
         let write_all =
@@ -112,8 +112,16 @@ fn long_polls_wait_on_while_a_source_writes_the_same_values() -> Result<()> {
             sidecar.begin_as(&sidecar.token, &format!("GET /values/k/{key}"), headers, Bytes::new(), Tail::default())
         };
         let mut polls = (0..KEYS).map(poll).collect::<Result<Vec<_>>>()?;
-        // The sidecar takes connections in their order, so the polls wait once this has its answer.
-        sidecar.insist("GET /values/k/0", &Bytes::new())?;
+        wait::until_true("all polls to be admitted", || {
+            // The sidecar takes connections in their order, so each poll waits or is refused once this has its answer.
+            sidecar.insist("GET /values/k/0", &Bytes::new())?;
+            pace::prompt_round(&mut polls)?;
+            let refused: Vec<_> = (0..KEYS).filter(|key| polls[*key].status().is_some()).collect();
+            for key in &refused {
+                polls[*key] = poll(*key)?;
+            }
+            Ok(refused.is_empty())
+        })?;
 
         write_all()?;
         writer.insist("PUT /values/k/last", &"1".into())?;

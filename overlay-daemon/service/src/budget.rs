@@ -147,7 +147,8 @@ pub struct Budget {
     measuring: Option<Mutex<Measuring>>,
     /// What the kernel charged beyond the count at the last measurement.
     uncounted: AtomicU64,
-    /// What the process held at the last reading of the allocator, less the count at that time.
+    /// What the process held at the last reading of the allocator, less the count at that time. Without such
+    /// readings it stays at minus [`TOLERATED_OVERDRAFT`].
     held_beyond_count: AtomicI64,
     /// Whether the last large step has waited in vain. Further ones don't wait until the measurement has fallen.
     has_waited_in_vain: AtomicBool,
@@ -247,9 +248,7 @@ impl Budget {
         let pass_bytes = self.caches.pass_bytes();
         measuring.pass_memory.set(pass_bytes);
         if let Some(allocated) = measuring.heap.read() {
-            // An unwritten buffer takes no memory, unless the allocator has given it pages that were resident already.
-            let written = allocated.saturating_sub(self.untouched.total());
-            let heap = measuring.gauge.resident().clamp(written, allocated);
+            let heap = allocated.saturating_sub(self.untouched.total());
             let sockets = self.socket_buffers.total() + self.socket_objects.total();
             let held = heap.saturating_sub(IDLE_HEAP_BYTES) + sockets + pass_bytes as u64;
             self.held_beyond_count.store(held.cast_signed() - self.counted().cast_signed(), Ordering::Relaxed);

@@ -14,7 +14,7 @@
 //! | idempotency keys | `idempotency` |
 //! | whatever these miss | the budget, which asks the allocator and the kernel |
 //!
-//! A *step* parses or renders a client's bytes without a wait. `steps` checks these bounds with a counting allocator.
+//! The largest steps parse or render a client's bytes. `steps` checks these bounds with a counting allocator.
 //!
 //! | Step | Takes at most | From |
 //! | --- | --- | --- |
@@ -23,7 +23,7 @@
 //! | reading the form of a subscription | see `Parameters::bytes_to_parse` | the reserve, and then the budget |
 //! | reading many values | see `Input::bytes_to_load` | the budget |
 //!
-//! All work that lasts runs through [`Budget::run_sheddable`], [`Budget::sheddable_body`] or [`Budget::run_shared`].
+//! Work that lasts as long as its client likes runs through [`Budget::run_sheddable`], [`Budget::sheddable_body`] or [`Budget::run_shared`].
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::problem::Problem;
 
-/// What a step may take without asking the budget. A step parses or renders one head, message or value, and never waits. The
+/// What a step may take without asking the budget. The
 /// process has one thread, and so takes one step at a time.
 pub(super) const STEP_BYTES: usize = 13 << 18;
 /// What the handler of a request takes.

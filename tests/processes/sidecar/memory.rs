@@ -1,5 +1,7 @@
 //! The sidecar's budget. The sidecar sees a memory limit that nobody enforces, so these tests judge only its answers.
 
+use std::io::ErrorKind;
+
 use overlay_tests::daemon::raise_open_files_limit;
 use overlay_tests::http;
 use overlay_tests::process::proc_field;
@@ -177,7 +179,7 @@ fn values_without_a_length_end_no_subscription() -> Result<()> {
 fn a_lowered_limit_ends_the_newest_subscriptions_and_the_log_says_when_that_is_over() -> Result<()> {
     let target = start(VERSION_2, 128)?;
     let mut bystander = target.subscribe("topic=news", &[])?;
-    let crowd = (0..600).map(|_| begin(&target, "GET /messages?topic=news", "")).collect::<Result<Vec<_>>>()?;
+    let mut crowd = (0..600).map(|_| begin(&target, "GET /messages?topic=news", "")).collect::<Result<Vec<_>>>()?;
     ensure!(crowd.iter().all(|(status, _)| *status == 200));
     // The feed's large receive buffer stays, and takes 6 MiB of this budget of 14 MiB.
     write_cgroup(&target, VERSION_2, "20971520")?;
@@ -186,6 +188,9 @@ fn a_lowered_limit_ends_the_newest_subscriptions_and_the_log_says_when_that_is_o
     ensure!(bystander.any(|line| line.is_ok_and(|line| line.contains(r#""data":"hello""#))));
     let ended = metric(&target, "memory_disconnects_total")?;
     ensure!((1.0..600.0).contains(&ended), "{ended} subscriptions were ended");
+
+    let newest = &mut crowd.last_mut().context("no subscription")?.1;
+    assert_eq!(newest.read_to_end(&mut Vec::new()).map_err(|error| error.kind()), Err(ErrorKind::ConnectionReset));
 
     let log = || Ok(target.sidecar.process.log());
     wait::until_text("open responses are ended (1 so far): raise its memory limit (spec.sidecar.resources", log)?;

@@ -47,8 +47,6 @@ pub(super) struct Gauge {
     limit: Option<u64>,
     read_limit_at: Instant,
     schedule: Schedule,
-    /// The resident size of the heap at the last measurement.
-    resident: u64,
 }
 
 impl Gauge {
@@ -62,13 +60,7 @@ impl Gauge {
             limit: max_limit,
             read_limit_at: now,
             schedule: Schedule::new(now),
-            resident: 0,
         }
-    }
-
-    /// The resident size at the last measurement, beyond what an idle process takes.
-    pub(super) fn resident(&self) -> u64 {
-        self.resident.saturating_sub(PROCESS_BYTES)
     }
 
     /// The memory limit of the process. While it can't be read, the last one stays.
@@ -107,8 +99,8 @@ impl Gauge {
         Some(taken)
     }
 
-    fn taken_bytes(&mut self, count: Count) -> io::Result<u64> {
-        self.resident = match self.allocator {
+    fn taken_bytes(&self, count: Count) -> io::Result<u64> {
+        let heap = match self.allocator {
             Allocator::Keeping => 0,
             Allocator::Returning { .. } => anonymous_bytes()?,
         };
@@ -121,7 +113,7 @@ impl Gauge {
         let objects = kernel.objects.min(count.total);
         // A socket may fill at any moment, and the kernel can't use the free memory that the allocator still holds.
         let sockets = kernel.sockets.max(count.socket_buffers);
-        Ok(self.resident + objects + sockets)
+        Ok(heap + objects + sockets)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The rule that holds even if the count is wrong: **lasting work takes its next step only while what the process really
 //! holds is within the budget.** Otherwise all such work waits, and [`Budget::shed`] frees memory until that is so again.
 //!
-//! A *step* is one poll of a future or a stream. Nobody knows whose the uncounted bytes are. So the count chooses what to
+//! A *step* is what a task does between two waits, and so one poll. Nobody knows whose the uncounted bytes are. So the count chooses what to
 //! end, and the allocator's figure says when to stop.
 
 use std::convert::Infallible;
@@ -180,7 +180,7 @@ impl Budget {
         .await
     }
 
-    /// Like [`Self::run_sheddable`], for the body of a response. The error makes the server cut the connection.
+    /// Like [`Self::run_sheddable`], for the body of a response. The error makes the server reset the connection.
     pub fn sheddable_body<T, E, S>(
         self: &Arc<Self>,
         own_memory: &ByteCounter,

@@ -4,7 +4,9 @@
 //! kept connection only until the client pauses. Thousands of idle connections then take little more than their sockets.
 
 use std::convert::Infallible;
+use std::error::Error;
 use std::future::ready;
+use std::iter::successors;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,6 +28,7 @@ use super::head::{self, Progress, Socket};
 use super::idle::IdleConnections;
 use super::metered::MeteredStream;
 use super::{Limits, Routed, Routes, Tunnel, unread_body};
+use crate::budget::Shed;
 
 /// A kept connection without a whole head for this long has paused. A burst of connections has buffers for so long.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -202,6 +205,10 @@ impl Server {
                 let head = Bytes::copy_from_slice(head.trim_ascii_start());
                 return Stop::Paused(Pause { head, has_had_request: progress.requests.load(Ordering::Relaxed) > 0 });
             }
+            Err(error) if is_shed(&error) => {
+                stream.reset();
+                return Stop::Ended;
+            }
             Err(_) if socket.held() == Some(StatusCode::SERVICE_UNAVAILABLE) => NO_MEMORY_FOR_HEAD.to_owned(),
             Err(error) if error.is_parse_too_large() => format!(
                 "a request has at most {} headers, and {} bytes of URL and headers: send what is longer in the body of \
@@ -218,6 +225,11 @@ impl Server {
         cancel.run_until_cancelled(tunnel.run(stream, &routes.budget)).await;
         Stop::Ended
     }
+}
+
+/// Whether the budget has ended the body of a response.
+fn is_shed(error: &hyper::Error) -> bool {
+    successors(error.source(), |cause| (*cause).source()).any(<dyn Error>::is::<Shed>)
 }
 
 fn builder(limits: &Limits, pause: Duration) -> http1::Builder {

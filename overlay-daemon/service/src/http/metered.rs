@@ -85,6 +85,13 @@ impl MeteredStream {
         self.is_evicted
     }
 
+    /// Makes the connection end with a reset. After an ordinary close, the kernel would keep what is unsent, and a client
+    /// of HTTP/1.0 would take its response for complete.
+    pub(super) fn reset(&mut self) {
+        let _ = SockRef::from(&self.stream).set_linger(Some(Duration::ZERO));
+        self.is_evicted = true;
+    }
+
     /// Notes that the buffers for its requests and responses have been freed.
     pub(super) fn handle_pause(&mut self) {
         self.stall = None;
@@ -167,9 +174,7 @@ impl MeteredStream {
 
     fn check_eviction(&mut self, cx: &Context<'_>) -> io::Result<()> {
         if self.stall.as_ref().is_some_and(|stall| stall.is_evicted(cx.waker())) {
-            // After an ordinary close, the kernel would keep what is unsent.
-            let _ = SockRef::from(&self.stream).set_linger(Some(Duration::ZERO));
-            self.is_evicted = true;
+            self.reset();
             return Err(io::ErrorKind::OutOfMemory.into());
         }
         Ok(())

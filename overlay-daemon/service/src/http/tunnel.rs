@@ -1,5 +1,6 @@
 //! Connections that go on as a stream of bytes to somewhere else, after the answer 101.
 
+use std::future::pending;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use overlay_sync::ByteCounter;
@@ -50,7 +51,11 @@ impl Tunnel {
     pub(super) async fn run(&self, stream: &mut MeteredStream, budget: &Budget) {
         if let Some(mut far_end) = self.take() {
             let copying = copy_bidirectional_with_sizes(stream, &mut far_end.stream, BUFFER_BYTES, BUFFER_BYTES);
-            let _ = budget.run_sheddable(&far_end.own_memory, Box::pin(copying)).await;
+            // Copying allocates nothing, and must not wait for room: only its writes notice that a stall is evicted.
+            tokio::select! {
+                _ = copying => {}
+                _ = budget.run_sheddable(&far_end.own_memory, Box::pin(pending::<()>())) => stream.reset(),
+            }
         }
     }
 }

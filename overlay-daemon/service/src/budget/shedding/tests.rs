@@ -90,12 +90,13 @@ async fn caches_go_first_then_the_largest_then_the_newest_and_no_more_than_neede
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_was_ended_is_not_admitted_again_at_once() {
+async fn ending_stops_at_the_budget_and_admission_well_below_it() {
     with_budget(async |budget, _| {
         let work = hold(budget, 1, 2).await;
         let _growth = allocate(25);
         assert_eq!(step(budget).await, 25);
         assert_eq!(work.await.unwrap(), Err(Shed));
+        assert!(budget.held() > Priority::Lasting.threshold(budget.limit().unwrap()));
         assert!(!budget.fits(Priority::Lasting, 1));
     })
     .await;

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use overlay_sync::ByteCounter;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
 
 use super::*;
 use crate::budget::Priority;
-use crate::http::RECEIVE_BUFFER_BYTES;
 use crate::http::pool::{Pool, SOCKET_BYTES};
+use crate::http::{RECEIVE_BUFFER_BYTES, Tunnel};
 
 const LIMIT: usize = 4 << 20;
 const CONNECTION_BYTES: usize = SOCKET_BYTES + RECEIVE_BUFFER_BYTES;
@@ -54,6 +55,23 @@ async fn the_kernel_holds_little_for_a_client_that_does_not_read() {
         let unsent = written - usize::try_from(rustix::io::ioctl_fionread(&client).unwrap()).unwrap();
         assert!(unsent <= 4 * PACKET_BYTES, "{unsent}");
     }
+}
+
+#[tokio::test]
+async fn an_unread_tunnel_closes_while_other_work_waits_for_its_memory() {
+    let pool = limited();
+    let budget = &pool.budget;
+    let (mut stream, _client) = connect(&pool).await;
+    fill(&mut stream).await;
+    let own_memory = budget.counter().child();
+    let endless = tokio::io::join(tokio::io::repeat(0), tokio::io::sink());
+    let tunnel = Tunnel::new(endless, own_memory.clone(), own_memory.count(2 * LIMIT));
+    assert!(budget.lacks_room());
+    tokio::select! {
+        closed = timeout(Duration::from_secs(60), tunnel.run(&mut stream, budget)) => closed.unwrap(),
+        never = budget.run() => match never {},
+    }
+    assert!(stream.is_evicted());
 }
 
 #[tokio::test]

@@ -221,9 +221,11 @@ impl Mirror {
         if reader.cursor.is_none() && self.has_begun(reader) {
             reader.cursor = Some(StoreCursor::new(&reader.keys, self.store()));
         }
-        let mut changes = Vec::new();
-        let mut bytes = self.take_revived(reader, max_bytes as u64, &mut changes);
-        if reader.seen_revivals != self.entries.revivals() {
+        let revived = self.take_revived(reader, max_bytes as u64);
+        let mut bytes: u64 = revived.iter().map(Entry::memory).sum();
+        let mut changes: Vec<Change> = revived.into_iter().map(Change::Entry).collect();
+        if bytes >= max_bytes as u64 && !changes.is_empty() {
+            // More values may have been revived, and the state comes only after them.
             return Ok(changes);
         }
         let mut has_read_all = true;
@@ -258,11 +260,12 @@ impl Mirror {
         Ok(changes)
     }
 
-    /// Adds about `max_bytes` of the values that a reader has skipped as hidden, and that a daemon has sent since. Returns
-    /// their bytes. The reader has seen all revivals only if none is left.
-    fn take_revived(&self, reader: &mut Reader, max_bytes: u64, changes: &mut Vec<Change>) -> u64 {
+    /// The values that a reader has skipped as hidden, and that a daemon has sent since. They end with the one that
+    /// reaches `max_bytes`.
+    fn take_revived(&self, reader: &mut Reader, max_bytes: u64) -> Vec<Entry> {
+        let mut revived = Vec::new();
         if reader.seen_revivals == self.entries.revivals() {
-            return 0;
+            return revived;
         }
         let mut bytes = 0;
         let mut taken = Positions::default();
@@ -275,7 +278,7 @@ impl Mirror {
             taken.insert(position);
             if let Some(entry) = self.store().at(position).filter(|entry| !entry.is_tombstone()) {
                 bytes += entry.memory();
-                changes.push(Change::Entry(entry.clone()));
+                revived.push(entry.clone());
             }
         }
         for position in taken.iter() {
@@ -284,6 +287,6 @@ impl Mirror {
         if bytes < max_bytes {
             reader.seen_revivals = self.entries.revivals();
         }
-        bytes
+        revived
     }
 }

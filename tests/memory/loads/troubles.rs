@@ -95,8 +95,8 @@ fn run(site: &Site, operation: &Operation, trouble: Trouble, daemon: &mut Daemon
             advance(&mut crowd)?;
             restart(daemon, &[])?;
             // Once this is answered, the sidecar's copy knows what the mesh has lost.
-            site.writer.insist("PUT /values/k/restarted", &"1".into())?;
-            wait::until_text("k/restarted", || list(site))?;
+            site.writer.insist("PUT /values/restarted", &"1".into())?;
+            wait::until_text("restarted", || list(site))?;
         }
         Trouble::StalledLink => {
             daemon.process.signal(Signal::STOP);
@@ -117,5 +117,5 @@ fn run(site: &Site, operation: &Operation, trouble: Trouble, daemon: &mut Daemon
 }
 
 fn list(site: &Site) -> Result<String> {
-    Ok(String::from_utf8(site.sidecar.call("GET /values?key=k/restarted", Bytes::new())?.body)?)
+    Ok(String::from_utf8(site.sidecar.call("GET /values?key=restarted", Bytes::new())?.body)?)
 }

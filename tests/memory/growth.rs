@@ -142,7 +142,9 @@ fn uploads_wait_while_the_link_stalls() -> Result<()> {
         let mut uploads = (0..UPLOADS).map(upload).collect::<Result<Vec<_>>>()?;
         // Each upload has read a piece by then, for which the daemon must have given it credit.
         wait::until_true("the uploads to be under way", || {
-            pace::slow_round(&mut uploads)?;
+            for _ in 0..4 {
+                pace::slow_round(&mut uploads)?;
+            }
             let have_sessions = daemon.connections()? >= sessions_before + UPLOADS;
             Ok(have_sessions
                 && uploads.iter().all(|upload| upload.unsent_bytes() < MIB - MIB / 4 || upload.has_ended()))

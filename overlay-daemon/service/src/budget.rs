@@ -54,8 +54,6 @@ const RETURN_TIME: Duration = Duration::from_secs(5);
 const RETURN_INTERVAL: Duration = Duration::from_millis(25);
 /// What a process without clients has allocated. The budget leaves that out.
 const IDLE_HEAP_BYTES: u64 = 1 << 20;
-/// The kernel's objects for a socket: the socket itself, its inode, dentry and file, and its entry in epoll.
-const SOCKET_OBJECT_BYTES: usize = 4 << 10;
 /// A count is an estimate. So it ends the work of clients that read only if it exceeds the budget by more than this.
 pub const TOLERATED_OVERDRAFT: u64 = 1 << 20;
 /// With the feature `undercount`, all work holds this multiple of what the budget believes.
@@ -137,8 +135,6 @@ pub struct Budget {
     counter: ByteCounter,
     /// The part of the counter that the buffers of sockets may take.
     socket_buffers: ByteCounter,
-    /// The part of the counter that the kernel's objects for sockets take.
-    socket_objects: ByteCounter,
     /// What is allocated, and not written yet.
     untouched: ByteCounter,
     limit: AtomicU64,
@@ -178,7 +174,6 @@ impl Budget {
         Self {
             counter,
             socket_buffers: ByteCounter::default(),
-            socket_objects: ByteCounter::default(),
             untouched: ByteCounter::default(),
             limit: AtomicU64::new(limit),
             process_limit: AtomicU64::new(NO_LIMIT),
@@ -249,11 +244,23 @@ impl Budget {
         measuring.pass_memory.set(pass_bytes);
         if let Some(allocated) = measuring.heap.read() {
             let heap = allocated.saturating_sub(self.untouched.total());
-            let sockets = self.socket_buffers.total() + self.socket_objects.total();
+            // The kernel's objects for a socket take 4 KiB more. hyper allocates at least as much that it never writes.
+            let sockets = self.socket_buffers.total();
             let held = heap.saturating_sub(IDLE_HEAP_BYTES) + sockets + pass_bytes as u64;
             self.held_beyond_count.store(held.cast_signed() - self.counted().cast_signed(), Ordering::Relaxed);
         }
         measuring.heap.handle_read(limit.saturating_sub(self.held()), now);
+    }
+
+    /// [`Self::held`] after a new reading of the allocator.
+    #[must_use]
+    pub fn read_held(&self) -> u64 {
+        if let Some(limit) = self.limit()
+            && let Some(mut measuring) = self.measuring()
+        {
+            self.read_heap(&mut measuring, limit, Instant::now());
+        }
+        self.held()
     }
 
     /// What the process really holds, or may hold at any moment: its allocations, its sockets with full buffers, and one
@@ -324,11 +331,6 @@ impl Budget {
     #[must_use]
     pub fn mark_socket_buffers(&self, bytes: usize) -> CountedBytes {
         self.socket_buffers.count(bytes)
-    }
-
-    /// Notes that some counted bytes are for the kernel's objects of one socket.
-    pub(crate) fn mark_socket(&self) -> CountedBytes {
-        self.socket_objects.count(SOCKET_OBJECT_BYTES)
     }
 
     /// Notes that the end of a large buffer is allocated, and not written yet.

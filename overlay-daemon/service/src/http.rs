@@ -30,7 +30,7 @@ mod connection;
 use idle::IdleConnections;
 use metered::MeteredStream;
 use pool::{Account, Pool};
-pub use pool::{RECEIVE_BUFFER_BYTES, SERVED_BYTES, SPARES};
+pub use pool::{HYPER_BUFFER_BYTES, RECEIVE_BUFFER_BYTES, SERVED_BYTES, SPARES};
 pub use tunnel::Tunnel;
 
 /// The pause after a failed accept. The usual cause is a lack of file descriptors, and an

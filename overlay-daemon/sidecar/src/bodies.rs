@@ -108,7 +108,7 @@ async fn read_parts(
 ) -> Result<(Vec<u8>, CountedBytes), Problem> {
     let mut counted = budget.count(0);
     let mut counted_bytes = 0;
-    let capacity = body.capacity();
+    let capacity = body.capacity() + memory::rounding(body.capacity());
     let mut untouched = budget.mark_untouched(capacity);
     let admit_part = |bytes| {
         counted_bytes += bytes;

@@ -30,10 +30,12 @@ use std::sync::Arc;
 
 use axum::body::{Bytes, HttpBody};
 use axum::extract::Request;
-use axum::http::StatusCode;
+use axum::http::{HeaderValue, StatusCode};
+use futures::FutureExt;
 pub(super) use overlay_client::SESSION_BYTES;
+use overlay_protocol::footprint;
 use overlay_service::budget::{Budget, LIMIT_SETTING, Priority, Shed};
-use overlay_service::http::{RECEIVE_BUFFER_BYTES, SERVED_BYTES, SPARES};
+use overlay_service::http::{HYPER_BUFFER_BYTES, RECEIVE_BUFFER_BYTES, SERVED_BYTES, SPARES};
 use overlay_sync::{ByteCounter, CountedBytes};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -42,7 +44,7 @@ use super::problem::Problem;
 /// What a step may take without asking the budget. The
 /// process has one thread, and so takes one step at a time.
 pub(super) const STEP_BYTES: usize = 13 << 18;
-/// What the handler of a request takes.
+/// What the handler of a request takes, besides the calls that are [`counted`].
 const REQUEST_BYTES: usize = 4 << 10;
 /// What an upload takes besides its body, at most: the request, its connection with its buffers, and a session.
 const UPLOAD_OVERHEAD_BYTES: usize = 1 << 20;
@@ -136,7 +138,12 @@ impl Requests {
         let body_bytes = request.body().size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
         let small_body_bytes = body_bytes.filter(|bytes| *bytes <= SMALL_BODY_BYTES);
         let is_small = small_body_bytes.is_some();
-        let bytes = REQUEST_BYTES + small_body_bytes.unwrap_or(WAITING_BODY_BYTES);
+        let bytes = match small_body_bytes {
+            Some(0) => REQUEST_BYTES,
+            // However short a body is, it keeps the whole buffer into which it was read.
+            Some(bytes) => REQUEST_BYTES + bytes.max(HYPER_BUFFER_BYTES),
+            None => REQUEST_BYTES + WAITING_BODY_BYTES,
+        };
         // Uploads that wait leave room for the bodies of those whose turn has come, and for open responses.
         let headroom = if is_small { 0 } else { usize::try_from(self.uploads.total() / 2).unwrap_or(0) };
         let mut reserved = None;
@@ -164,12 +171,40 @@ impl Requests {
     }
 }
 
+/// What the allocator adds to a buffer of `bytes`, which is up to a quarter. Nobody writes there.
+pub(super) fn rounding(bytes: usize) -> usize {
+    usize::try_from(footprint::allocation(bytes)).unwrap_or(bytes) - bytes
+}
+
+/// Gives a request its own copy of its head. A head that shares the server's buffer keeps all of that while it waits.
+pub(super) fn detach_head(request: &mut Request) {
+    for value in request.headers_mut().values_mut() {
+        if let Ok(copy) = HeaderValue::from_bytes(value.as_bytes()) {
+            *value = copy;
+        }
+    }
+    if let Ok(copy) = request.uri().to_string().parse() {
+        *request.uri_mut() = copy;
+    }
+}
+
+/// Boxes and counts a call of the client. Its future takes several KiB, which thousands of waiting requests would otherwise
+/// hold uncounted, before and after the call too.
+pub(super) fn counted<F: Future>(counter: &ByteCounter, call: F) -> impl Future<Output = F::Output> + use<F> {
+    let memory = counter.count(size_of::<F>());
+    Box::pin(call).map(move |output| {
+        drop(memory);
+        output
+    })
+}
+
 /// Runs work that has no response yet. If it is ended to free memory, its client gets 503.
 pub(super) async fn run_sheddable<T, E: Into<Problem>>(
     budget: &Budget,
     own_memory: &ByteCounter,
     work: Pin<Box<impl Future<Output = Result<T, E>>>>,
 ) -> Result<T, Problem> {
+    let _memory = own_memory.count(size_of_val(&*work));
     match budget.run_sheddable(own_memory, work).await {
         Ok(result) => result.map_err(Into::into),
         Err(Shed) => Err(used_up(budget)),

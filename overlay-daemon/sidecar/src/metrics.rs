@@ -70,6 +70,7 @@ fn value_metrics(client: &Client) -> Result<Registry, Error> {
 /// The budget counts these itself.
 fn memory_metrics(budget: &Budget) -> Result<Registry, Error> {
     budget.refresh();
+    let held = budget.read_held();
     let sum = budget.sum();
     let registry = Registry::new();
     for (name, help, value) in [
@@ -82,7 +83,7 @@ fn memory_metrics(budget: &Budget) -> Result<Registry, Error> {
         (
             "overlay_sidecar_memory_held_bytes",
             "Bytes in allocations and sockets. Work is ended while they exceed the budget.",
-            budget.held(),
+            held,
         ),
         (
             "overlay_sidecar_memory_budget_bytes",

@@ -172,9 +172,14 @@ pub(super) async fn get(
     let conditions = Conditions::of(&headers, &etag(name))?;
     let (objects, turn) = admit(&sidecar, &token).await?;
     if !conditions.is_known && method != Method::HEAD {
-        return stream(&sidecar, objects.get(name).await?, turn, conditions.range(&headers));
+        return stream(
+            &sidecar,
+            memory::counted(sidecar.budget.counter(), objects.get(name)).await?,
+            turn,
+            conditions.range(&headers),
+        );
     }
-    let info = objects.has(name).await?.ok_or(ObjectError::NotFound)?;
+    let info = memory::counted(sidecar.budget.counter(), objects.has(name)).await?.ok_or(ObjectError::NotFound)?;
     let status = if conditions.is_known { StatusCode::NOT_MODIFIED } else { StatusCode::OK };
     Ok((status, describe(&info, info.size)).into_response())
 }
@@ -249,7 +254,8 @@ pub(super) async fn extend(
     let ttl = ttl.ok_or_else(|| Problem::bad_request("say how long the object is to be kept, as in ?ttl=7d"))?;
     Conditions::check_change(&headers, name)?;
     let (objects, _turn) = admit(&sidecar, &token).await?;
-    let info = objects.extend(name, ttl).await?.ok_or(ObjectError::NotFound)?;
+    let info =
+        memory::counted(sidecar.budget.counter(), objects.extend(name, ttl)).await?.ok_or(ObjectError::NotFound)?;
     Ok(([(header::ETAG, etag(name))], Json(ObjectJson::from(info))).into_response())
 }
 
@@ -262,6 +268,6 @@ pub(super) async fn remove(
     let name = parse_name(&name)?;
     Conditions::check_change(&headers, name)?;
     let (objects, _turn) = admit(&sidecar, &token).await?;
-    let has_existed = objects.remove(name).await?;
+    let has_existed = memory::counted(sidecar.budget.counter(), objects.remove(name)).await?;
     if has_existed { Ok(StatusCode::NO_CONTENT.into_response()) } else { Err(ObjectError::NotFound.into()) }
 }

@@ -111,7 +111,9 @@ async fn send(
         Some(keyed) => {
             let attempt = sidecar.idempotency.attempt(keyed, Instant::now())?;
             // Without the boxes, these large futures would be a part of every request, and the first one several times.
-            let sent = Box::pin(async { capacity.await?.with_timeout(KEYED_TIMEOUT).send(message).await });
+            let sent = memory::counted(sidecar.budget.counter(), async {
+                capacity.await?.with_timeout(KEYED_TIMEOUT).send(message).await
+            });
             let answer = Box::pin(timeout(ANSWER_TIMEOUT, attempt.answer(sent))).await;
             let answer = answer.unwrap_or_else(|_| {
                 let why = client.attempts().last_failure().map(|failure| format!(": {}", failure.reason));

@@ -1,5 +1,6 @@
 //! Finds the module that answers a request, and does what all answers have in common.
 
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
@@ -19,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::metrics::{self, Metrics};
 use super::problem::{self, Problem};
-use super::{Sidecar, objects, publish, session, subscribe, values, warning};
+use super::{Sidecar, memory, objects, publish, session, subscribe, values, warning};
 
 /// Describes the requests and their answers. `tests/processes` checks it against a running sidecar.
 const OPENAPI: &str = include_str!("openapi.json");
@@ -42,7 +43,9 @@ struct FrequentRequests {
 impl FrequentRequests {
     async fn publish(&self, topic: String, request: Request) -> Result<impl IntoResponse, Problem> {
         let _memory = self.sidecar.requests.admit(&request)?;
-        publish::publish(&self.sidecar, topic, request).await
+        let publishing = pin!(publish::publish(&self.sidecar, topic, request));
+        let _future = self.sidecar.budget.count(size_of_val(&*publishing));
+        publishing.await
     }
 }
 
@@ -55,7 +58,7 @@ impl Shortcut for FrequentRequests {
         let Some(topic) = published_topic(&request) else { return Routed::Router(request) };
         Routed::Shortcut(Box::pin(async move {
             let began = Instant::now();
-            let answer = until_drained(&self.drained, self.publish(topic, request)).await;
+            let answer = until_drained(&self.drained, pin!(self.publish(topic, request))).await;
             let response = answer.unwrap_or_else(|| Err(Problem::stopping())).into_response();
             self.sidecar.metrics.count_request("publish", &response, began.elapsed());
             response
@@ -76,7 +79,7 @@ async fn answer_at_stop(
     next: Next,
 ) -> Result<Response, Problem> {
     let may_have_written = !request.method().is_safe() && request.uri().path().starts_with("/values");
-    match until_drained(&drained, next.run(request)).await {
+    match until_drained(&drained, pin!(next.run(request))).await {
         Some(response) => Ok(response),
         None if may_have_written => Err(ValueError::Unconfirmed("the sidecar is stopping".to_owned()).into()),
         None => Err(Problem::stopping()),
@@ -84,7 +87,7 @@ async fn answer_at_stop(
 }
 
 /// Waits for an answer, or returns None when the drain ends. An answer that is ready wins, even after the drain.
-async fn until_drained<T>(drained: &CancellationToken, answer: impl Future<Output = T>) -> Option<T> {
+async fn until_drained<T>(drained: &CancellationToken, answer: Pin<&mut impl Future<Output = T>>) -> Option<T> {
     tokio::select! {
         biased;
         answer = answer => Some(answer),
@@ -93,8 +96,9 @@ async fn until_drained<T>(drained: &CancellationToken, answer: impl Future<Outpu
 }
 
 /// Refuses a request for which there is no memory.
-async fn admit(State(sidecar): State<Arc<Sidecar>>, request: Request, next: Next) -> Result<Response, Problem> {
+async fn admit(State(sidecar): State<Arc<Sidecar>>, mut request: Request, next: Next) -> Result<Response, Problem> {
     let _memory = sidecar.requests.admit(&request)?;
+    memory::detach_head(&mut request);
     Ok(next.run(request).await)
 }
 

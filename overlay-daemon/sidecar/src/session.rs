@@ -50,7 +50,9 @@ pub(super) async fn open(
         let detail = "this is for overlay-daemon and its library, which send 'Upgrade: oap/1'";
         return Ok((upgrade, Problem::new(StatusCode::UPGRADE_REQUIRED, detail)).into_response());
     }
-    let tunnel = connect(&sidecar).await.inspect_err(|_| sidecar.metrics.sessions().handle_failure())?;
+    let tunnel = memory::counted(sidecar.budget.counter(), connect(&sidecar))
+        .await
+        .inspect_err(|_| sidecar.metrics.sessions().handle_failure())?;
     Ok((StatusCode::SWITCHING_PROTOCOLS, upgrade, axum::Extension(tunnel), ()).into_response())
 }
 

@@ -54,7 +54,9 @@ pub(super) async fn subscribe(
     drop(form);
     let permit = sidecar.subscriptions.evict_and_admit(topics.iter())?;
     let own_memory = permit.own_memory.clone();
-    let reader = Reader::open(Arc::clone(&sidecar.feeds), token, topics, start).await?;
+    let reader =
+        memory::counted(sidecar.budget.counter(), Reader::open(Arc::clone(&sidecar.feeds), token, topics, start))
+            .await?;
     let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     let mut framing = Framing::new(accept, positions);
     let position = reader.position();

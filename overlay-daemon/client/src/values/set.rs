@@ -28,6 +28,12 @@ impl ValueSet {
         Self(Drafts::with_capacity(bytes))
     }
 
+    /// Frees the capacity that is not in use. This is for the sidecar, and any version may change it.
+    #[doc(hidden)]
+    pub fn shrink_to_fit(&mut self) {
+        self.0.shrink_to_fit();
+    }
+
     /// Gives the values that are added from now on a lifetime of their own, in place of the request's. This is for the
     /// sidecar, and any version may change it.
     #[doc(hidden)]

@@ -77,11 +77,8 @@ impl Budget {
 
     /// By how many bytes the process holds too much, by a new reading.
     fn read_overdraft(&self) -> u64 {
-        let Some(limit) = self.limit() else { return 0 };
-        if let Some(mut measuring) = self.measuring() {
-            self.read_heap(&mut measuring, limit, Instant::now());
-        }
-        self.held().saturating_sub(limit)
+        let held = self.read_held();
+        self.limit().map_or(0, |limit| held.saturating_sub(limit))
     }
 
     /// Frees memory whenever a step lacks room.

@@ -27,7 +27,7 @@ pub(super) const SEND_BUFFER_SIZE: usize = 16 << 10;
 /// The size of a large buffer in the kernel. It is Linux's default for a new socket.
 pub(super) const LARGE_BUFFER_SIZE: usize = 128 << 10;
 /// The size with which hyper's buffers for reading and for writing begin.
-pub(super) const HYPER_BUFFER_BYTES: usize = 8 << 10;
+pub const HYPER_BUFFER_BYTES: usize = 8 << 10;
 /// What a socket takes in the kernel without its buffers, and the task of an idle connection in the process.
 pub(super) const SOCKET_BYTES: usize = 6 << 10;
 /// What a connection takes once it has a request. A request with a body counts the receive buffer itself.
@@ -93,7 +93,6 @@ impl Pool {
             pool: Arc::clone(self),
             memory: self.budget.count(0),
             socket_buffers: self.budget.mark_socket_buffers(0),
-            _socket: self.budget.mark_socket(),
             is_served: false,
             has_request: false,
             head_bytes: 0,
@@ -131,7 +130,6 @@ pub(super) struct Account {
     memory: CountedBytes,
     /// The part of `memory` that is for the kernel's buffers.
     socket_buffers: CountedBytes,
-    _socket: CountedBytes,
     is_served: bool,
     /// Whether a head is complete, and no other has begun. The client then waits, or sends a body that its request counts.
     has_request: bool,

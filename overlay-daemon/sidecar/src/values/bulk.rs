@@ -54,6 +54,17 @@ struct Body {
 struct Room<'a> {
     _permit: SemaphorePermit<'a>,
     memory: CountedBytes,
+    /// By how much the allocator has rounded the large buffers up.
+    untouched: CountedBytes,
+}
+
+impl Room<'_> {
+    /// Notes that only the values are left of the body.
+    fn handle_loaded(&mut self, set: &mut ValueSet) {
+        set.shrink_to_fit();
+        self.memory.set(set.bytes());
+        self.untouched.set(memory::rounding(set.bytes()));
+    }
 }
 
 impl Body {
@@ -82,7 +93,9 @@ impl Body {
         // A large value is uploaded as an object.
         let upload_bytes = if text_bytes > MAX_CONTENT_BYTES { transfer_bytes(Some(text_bytes as u64)) } else { 0 };
         grow(sidecar, &mut counted, text_bytes, input.bytes_to_load() + upload_bytes)?;
-        Ok((Self { input, is_encoded, unchecked_digest }, Room { _permit: permit, memory: counted }))
+        let untouched =
+            sidecar.budget.mark_untouched(memory::rounding(text_bytes) + memory::rounding(input.bytes_to_load()));
+        Ok((Self { input, is_encoded, unchecked_digest }, Room { _permit: permit, memory: counted, untouched }))
     }
 
     /// Returns the values, and the answer for when they are written.
@@ -119,9 +132,9 @@ pub(crate) async fn fill(
     let input = body.input.or_object();
     let input = if has_idempotency_key { input.idempotent() } else { input };
     let body = Body { input, ..body };
-    let (set, written) = body.load(&values, complete.as_ref()).await?;
-    room.memory.set(set.bytes());
-    values.set_all(&set, complete, options).await?;
+    let (mut set, written) = memory::counted(sidecar.budget.counter(), body.load(&values, complete.as_ref())).await?;
+    room.handle_loaded(&mut set);
+    memory::counted(sidecar.budget.counter(), values.set_all(&set, complete, options)).await?;
     Ok(Json(written))
 }
 
@@ -132,7 +145,10 @@ pub(crate) async fn begin_replace(
     request: Request,
 ) -> Result<impl IntoResponse, Problem> {
     let parameters = Parameters::of(&request, &["prefix"])?;
-    let version = values(&sidecar, &token).begin_replace(parameters.prefix()?).await?.to_string();
+    let version =
+        memory::counted(sidecar.budget.counter(), values(&sidecar, &token).begin_replace(parameters.prefix()?))
+            .await?
+            .to_string();
     let answer = Json(json!({ "version": version }));
     Ok(([("overlay-version", version)], answer))
 }
@@ -149,9 +165,10 @@ pub(crate) async fn replace(
     let values = values(&sidecar, &token);
     let (body, mut room) = Body::read(&sidecar, request).await?;
     let body = Body { input: body.input.as_of(version), ..body };
-    let (set, written) = body.load(&values, Some(prefix)).await?;
-    room.memory.set(set.bytes());
-    values.replace(prefix, version, &set, parameters.options.clone()).await?;
+    let (mut set, written) = memory::counted(sidecar.budget.counter(), body.load(&values, Some(prefix))).await?;
+    room.handle_loaded(&mut set);
+    memory::counted(sidecar.budget.counter(), values.replace(prefix, version, &set, parameters.options.clone()))
+        .await?;
     Ok(Json(written))
 }
 
@@ -162,6 +179,10 @@ pub(crate) async fn delete_prefix(
     request: Request,
 ) -> Result<StatusCode, Problem> {
     let parameters = Parameters::of(&request, &["prefix", "all"])?;
-    values(&sidecar, &token).delete_prefix(parameters.prefix_to_clear()?, parameters.options.clone()).await?;
+    memory::counted(
+        sidecar.budget.counter(),
+        values(&sidecar, &token).delete_prefix(parameters.prefix_to_clear()?, parameters.options.clone()),
+    )
+    .await?;
     Ok(StatusCode::NO_CONTENT)
 }

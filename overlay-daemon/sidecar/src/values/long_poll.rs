@@ -93,7 +93,7 @@ pub(super) async fn await_news(
     let time_left = lifetime(&first);
     // The copy may replace this value, and then only the poll would hold it.
     drop(first);
-    let news = timeout(wait, Box::pin(next_answer(values, key, known, time_left)));
+    let news = timeout(wait, memory::counted(&permit.own_memory, next_answer(values, key, known, time_left)));
     let news = Box::pin(sidecar.subscriptions.stopping.run_until_cancelled(news));
     match sidecar.budget.run_sheddable(&permit.own_memory, news).await {
         Ok(Some(Ok(news))) => Ok(news),

@@ -21,6 +21,9 @@ use crate::pod_token::Access;
 use crate::problem::Problem;
 use crate::{Sidecar, memory, warning};
 
+/// What the client takes while it asks a daemon for a key.
+const MISS_BYTES: usize = 6 << 10;
+
 const VERSION: HeaderName = HeaderName::from_static("overlay-version");
 const EXPIRES: HeaderName = HeaderName::from_static("overlay-expires");
 const OBJECT: HeaderName = HeaderName::from_static("overlay-object");
@@ -42,21 +45,25 @@ pub(crate) async fn get(
     }
     let key = value_json::key(&key).map_err(Problem::bad_request)?;
     let values = values(&sidecar, &token).with_timeout(READ_TIMEOUT);
+    let miss_memory = sidecar.budget.count(MISS_BYTES);
     let mut lookup = values.get(&key).await;
+    drop(miss_memory);
     let wait = long_poll::wait(&headers);
     if let Some(wait) = wait
         && long_poll::is_worth_waiting(&lookup, &headers)
     {
         let keys = [(&key).into()];
         let mut guard = sidecar.pod_token.guard(&token, Access::Values(&keys))?;
-        lookup = Box::pin(long_poll::await_news(&sidecar, &values, &key, lookup, wait)).await?;
+        lookup =
+            memory::counted(sidecar.budget.counter(), long_poll::await_news(&sidecar, &values, &key, lookup, wait))
+                .await?;
         guard.check(Access::Values(&keys))?;
     }
     let (value, state) = lookup?;
     let mut response = match value {
         None => absent(&key, &state),
         Some(value) if method == Method::GET && value.object().is_some() => {
-            Box::pin(download(&sidecar, &token, &value, &state, &headers)).await?
+            memory::counted(sidecar.budget.counter(), download(&sidecar, &token, &value, &state, &headers)).await?
         }
         Some(value) => present(&value, &state, &headers)?,
     };

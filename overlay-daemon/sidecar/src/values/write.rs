@@ -17,7 +17,7 @@ use crate::authorization::BearerToken;
 use crate::format::readable::value_warning;
 use crate::format::value_json::{self, Encoder};
 use crate::problem::Problem;
-use crate::{Sidecar, bodies, digest, objects, warning};
+use crate::{Sidecar, bodies, digest, memory, objects, warning};
 
 pub(crate) async fn set(
     State(sidecar): State<Arc<Sidecar>>,
@@ -34,7 +34,7 @@ pub(crate) async fn set(
     let value = match (object, size) {
         (Some(name), Some(0)) => {
             let _turn = objects::admit(&sidecar, &token).await?;
-            values.set_object(&key, name, options).await?
+            memory::counted(sidecar.budget.counter(), values.set_object(&key, name, options)).await?
         }
         (Some(_), _) => return Err(Problem::bad_request("a request with object= has no body")),
         (None, Some(size)) if size <= MAX_CONTENT_BYTES as u64 => {
@@ -42,14 +42,14 @@ pub(crate) async fn set(
             let content =
                 bodies::read(&sidecar.budget, digest::verified(request), "the body is longer than its Content-Length")
                     .await?;
-            values.set(&key, &content, options).await?
+            memory::counted(sidecar.budget.counter(), values.set(&key, &content, options)).await?
         }
         (None, size) => {
             let (_, mut turn) = objects::admit(&sidecar, &token).await?;
             sidecar.object_turns.admit_transfer(&mut turn, size)?;
             let body = digest::verified(request).into_body().into_data_stream();
             let source = StreamReader::new(body.map_err(|error| io::Error::other(error.into_inner())));
-            values.set_from(&key, source, options.with_size(size)).await?
+            memory::counted(sidecar.budget.counter(), values.set_from(&key, source, options.with_size(size))).await?
         }
     };
     let mut json = Vec::new();
@@ -69,7 +69,7 @@ pub(crate) async fn delete(
 ) -> Result<Response, Problem> {
     let key = value_json::key(&key).map_err(Problem::bad_request)?;
     let options = Parameters::of(&request, &[])?.options;
-    values(&sidecar, &token).delete(&key, options).await?;
+    memory::counted(sidecar.budget.counter(), values(&sidecar, &token).delete(&key, options)).await?;
     let mut response = StatusCode::NO_CONTENT.into_response();
     warning::add(&mut response, value_json::folder_hint(key.as_str()));
     Ok(response)

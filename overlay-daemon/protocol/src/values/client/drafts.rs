@@ -41,6 +41,11 @@ impl Drafts {
         Self { bytes: Vec::with_capacity(bytes), ..Self::default() }
     }
 
+    /// Frees the capacity that is not in use.
+    pub fn shrink_to_fit(&mut self) {
+        self.bytes.shrink_to_fit();
+    }
+
     /// Gives the entries that are added from now on a lifetime of their own, or none.
     pub fn set_next_ttl_ms(&mut self, ttl_ms: Option<u64>) {
         self.next_ttl_ms = ttl_ms;

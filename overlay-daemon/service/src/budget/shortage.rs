@@ -35,6 +35,11 @@ impl Budget {
         }
     }
 
+    /// Notes that admitted work waits for memory, so that the log says when that is over.
+    pub fn note_delay(&self) {
+        self.shortage.has_had_event.notify_one();
+    }
+
     fn count_events(&self, tally: &Tally, count: u64, event: &str) {
         self.shortage.has_had_event.notify_one();
         if let Some(total) = tally.add(count, Instant::now()) {

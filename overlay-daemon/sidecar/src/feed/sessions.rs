@@ -8,7 +8,7 @@ use std::time::Duration;
 use overlay_protocol::feeds::ReplayTurn;
 use overlay_protocol::subscriber::TableSizes;
 use overlay_protocol::time::Millis;
-use overlay_service::budget::Budget;
+use overlay_service::budget::{Budget, LIMIT_SETTING};
 use overlay_transport::clock::Clock;
 use overlay_transport::restart;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
@@ -120,7 +120,10 @@ impl Sessions {
                 return (replay, dial);
             }
             drop(dial);
-            self.log_delay(&"the sidecar's memory has no room for another session that reads the log");
+            self.budget.note_delay();
+            self.log_delay(&format_args!(
+                "the sidecar's memory has no room for another session that reads the log: raise {LIMIT_SETTING}"
+            ));
             handle_delay();
             let _waiting = Waiting::new(&self.waiting_replays);
             sleep(MEMORY_INTERVAL).await;

@@ -9,6 +9,7 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures::stream;
 use overlay_client::{Value, ValueState};
+use overlay_service::budget::Budget;
 use serde_json::json;
 
 use super::pages::Page;
@@ -36,7 +37,8 @@ pub(super) fn respond(
     let head = format!(r#"{},"values":["#, members.trim_end_matches('}')).into_bytes();
     let own_memory = permit.own_memory.clone();
     let outbox = Outbox::new(&sidecar.budget, &own_memory);
-    let list = List { head, pages, offset: 0, encoder: Encoder::default(), outbox, _permit: permit };
+    let budget = Arc::clone(&sidecar.budget);
+    let list = List { head, pages, offset: 0, encoder: Encoder::default(), budget, outbox, _permit: permit };
     let body = Body::from_stream(sidecar.budget.sheddable_body(&own_memory, stream::unfold(Some(list), List::next)));
     Ok((state_headers(state), [(header::CONTENT_TYPE, "application/json")], body).into_response())
 }
@@ -49,6 +51,7 @@ struct List {
     /// The index of the next value in the first page.
     offset: usize,
     encoder: Encoder,
+    budget: Arc<Budget>,
     outbox: Outbox,
     _permit: Permit,
 }
@@ -56,6 +59,7 @@ struct List {
 impl List {
     async fn next(list: Option<Self>) -> Option<(Result<Bytes, Infallible>, Option<Self>)> {
         let mut list = list?;
+        list.budget.await_allocator().await;
         list.outbox.ready().await;
         let mut part = std::mem::take(&mut list.head);
         let part_bytes = list.outbox.part_bytes();

@@ -33,6 +33,9 @@ use crate::readiness::Member;
 use crate::subscriptions::Permit;
 use crate::{Sidecar, memory, warning};
 
+/// Rendering so many bytes of values is a large step, since JSON can make them six times as long.
+const LARGE_BATCH_BYTES: usize = 16 << 10;
+
 /// The state at which a watch ends by itself.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Until {
@@ -190,6 +193,9 @@ impl Events {
             }
         }
         // Each watch renders its own copy of a value.
+        if self.changes.as_slice().iter().map(bytes_of).sum::<usize>() >= LARGE_BATCH_BYTES {
+            self.budget.await_allocator().await;
+        }
         self.budget.await_evictions().await;
         if matches!(self.stage, Stage::Open)
             && let Err(problem) = self.guard.check(Access::Values(self.watch.keys()))
@@ -229,10 +235,6 @@ impl Events {
     /// The copy may replace these entries while the client doesn't read, and then only this watch holds them.
     fn count_unsent_changes(&mut self) {
         let unsent: Vec<Change> = std::mem::take(&mut self.changes).collect();
-        let bytes_of = |change: &Change| match change {
-            Change::Entry(entry) => usize::try_from(entry.memory()).unwrap_or(usize::MAX),
-            Change::State(_) => 0,
-        };
         // An idle watch keeps no buffer.
         let unsent = if unsent.is_empty() { Vec::new() } else { unsent };
         let unsent_bytes = unsent.capacity() * size_of::<Change>() + unsent.iter().map(bytes_of).sum::<usize>();
@@ -245,6 +247,13 @@ impl Events {
         members["type"] = "error".into();
         frame(self.is_lines, part, |to| to.extend(json_line::to_string(&members).bytes()));
         self.stage = Stage::Failed;
+    }
+}
+
+fn bytes_of(change: &Change) -> usize {
+    match change {
+        Change::Entry(entry) => usize::try_from(entry.memory()).unwrap_or(usize::MAX),
+        Change::State(_) => 0,
     }
 }
 

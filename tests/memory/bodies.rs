@@ -79,6 +79,11 @@ pub(crate) struct Tally {
 #[derive(Default)]
 pub(crate) struct Events {
     pub(crate) tally: Tally,
+    /// The id of the last whole event, and the tally at its end.
+    pub(crate) position: Option<String>,
+    tally_at_position: Tally,
+    /// The id of the event that is arriving.
+    id: Option<String>,
     /// The beginning of the line that is arriving.
     line: Vec<u8>,
     /// The name of the event that is arriving, which is empty if it has none.
@@ -89,6 +94,12 @@ impl Events {
     /// Enough for the cause in an `error` event.
     const KEPT_BYTES: usize = 1024;
 
+    /// What a client keeps when its response is cut off.
+    pub(crate) fn resumed(&self) -> Self {
+        let tally = self.tally_at_position;
+        Self { tally, position: self.position.clone(), tally_at_position: tally, ..Self::default() }
+    }
+
     fn end_line(&mut self) -> Result<()> {
         match self.line.as_slice() {
             [b'd', ..] => match self.name.as_slice() {
@@ -97,7 +108,14 @@ impl Events {
                 _ => bail!("a subscription has ended with {}", String::from_utf8_lossy(&self.line)),
             },
             [b'e', ..] => self.name = self.line.trim_ascii_end()["event: ".len()..].to_vec(),
-            [b'\n'] => self.name.clear(),
+            [b'i', ..] => self.id = Some(String::from_utf8(self.line.trim_ascii_end()["id: ".len()..].to_vec())?),
+            [b'\n'] => {
+                self.name.clear();
+                if self.id.is_some() {
+                    self.position = self.id.take();
+                    self.tally_at_position = self.tally;
+                }
+            }
             _ => {}
         }
         self.line.clear();

@@ -5,9 +5,11 @@ use std::slice;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
 use overlay_tests::{http, wait};
 
 use crate::bodies::{Events, Tally};
+use crate::count::is_undercounted;
 use crate::exchange::Exchange;
 use crate::pace::{self, Client};
 use crate::programs::Sidecar;
@@ -20,11 +22,39 @@ const INTERVAL: Duration = Duration::from_millis(250);
 
 /// Runs `load` while a bystander subscribes at a sidecar.
 pub(crate) fn at_sidecar(sidecar: &Sidecar, dialer: &Dialer, load: impl FnOnce() -> Result<()>) -> Result<()> {
-    let mut subscriber = sidecar.subscribe(TOPIC)?;
-    pace::promptly_until("an answer", slice::from_mut(&mut subscriber), |it| it.status().is_some())?;
+    let subscriber = subscribe(sidecar)?;
     ensure!(subscriber.is_admitted(), "an idle sidecar has refused the bystander");
-    let tally = |subscriber: &Exchange<Events>| subscriber.body.tally;
+    let subscriber = Subscriber { sidecar, exchange: subscriber };
+    let tally = |subscriber: &Subscriber| subscriber.exchange.body.tally;
     Bystander { publisher: Publisher::new(dialer)?, subscriber, tally, probe: sidecar.address, sent: 0 }.beside(load)
+}
+
+fn subscribe(sidecar: &Sidecar) -> Result<Exchange<Events>> {
+    let mut subscriber = sidecar.begin(&format!("GET /messages?topic={TOPIC}"), Bytes::new(), Events::default())?;
+    let has_answer = |it: &Exchange<Events>| it.body.position.is_some() || it.has_ended();
+    pace::promptly_until("an answer", slice::from_mut(&mut subscriber), has_answer)?;
+    Ok(subscriber)
+}
+
+/// The bystander's subscription at a sidecar.
+struct Subscriber<'a> {
+    sidecar: &'a Sidecar,
+    exchange: Exchange<Events>,
+}
+
+impl Client for Subscriber<'_> {
+    /// A sidecar whose count is wrong admits too much, and may then end any work. The bystander resumes, and must lack nothing.
+    fn advance(&mut self, max_bytes: usize) -> Result<()> {
+        let outcome = self.exchange.advance(max_bytes);
+        if !is_undercounted() || (outcome.is_ok() && !self.exchange.has_ended()) {
+            return outcome;
+        }
+        let events = self.exchange.body.resumed();
+        let header = format!("Last-Event-ID: {}\r\n", events.position.as_deref().context("no position")?);
+        let request = format!("GET /messages?topic={TOPIC}");
+        self.exchange = self.sidecar.begin_as(&self.sidecar.token, &request, &header, Bytes::new(), events)?;
+        Ok(())
+    }
 }
 
 /// Runs `load` while a bystander subscribes at the daemon whose admin server is at `probe`.

@@ -18,12 +18,13 @@
 //!
 //! | Step | Takes at most | From |
 //! | --- | --- | --- |
-//! | publishing or rendering a message | three times its size, and its attributes | [`STEP_BYTES`] |
-//! | reading a head; rendering a value | that reserve | the reserve |
+//! | publishing or rendering a message | three times its size, and its attributes | the reserve of [`STEP_BYTES`] |
+//! | reading a head; rendering a value | `STEP_BYTES` | the reserve |
 //! | reading the form of a subscription | see `Parameters::bytes_to_parse` | the reserve, and then the budget |
 //! | reading many values | see `Input::bytes_to_load` | the budget |
 //!
-//! Work that lasts as long as its client likes runs through [`Budget::run_sheddable`], [`Budget::sheddable_body`] or [`Budget::run_shared`].
+//! Work that lasts as long as its client likes runs through [`Budget::run_sheddable`], [`Budget::sheddable_body`] or
+//! [`Budget::run_shared`].
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -41,8 +42,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::problem::Problem;
 
-/// What a step may take without asking the budget. The
-/// process has one thread, and so takes one step at a time.
+/// What a step may take without asking the budget. The process has one thread, and so takes one step at a time.
 pub(super) const STEP_BYTES: usize = 13 << 18;
 /// What the handler of a request takes, besides the calls that are [`counted`].
 const REQUEST_BYTES: usize = 4 << 10;

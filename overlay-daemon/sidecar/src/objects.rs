@@ -172,12 +172,8 @@ pub(super) async fn get(
     let conditions = Conditions::of(&headers, &etag(name))?;
     let (objects, turn) = admit(&sidecar, &token).await?;
     if !conditions.is_known && method != Method::HEAD {
-        return stream(
-            &sidecar,
-            memory::counted(sidecar.budget.counter(), objects.get(name)).await?,
-            turn,
-            conditions.range(&headers),
-        );
+        let reader = memory::counted(sidecar.budget.counter(), objects.get(name)).await?;
+        return stream(&sidecar, reader, turn, conditions.range(&headers));
     }
     let info = memory::counted(sidecar.budget.counter(), objects.has(name)).await?.ok_or(ObjectError::NotFound)?;
     let status = if conditions.is_known { StatusCode::NOT_MODIFIED } else { StatusCode::OK };

@@ -110,7 +110,7 @@ async fn send(
         None => capacity.await?.send(message).await?.await?.to_string(),
         Some(keyed) => {
             let attempt = sidecar.idempotency.attempt(keyed, Instant::now())?;
-            // Without the boxes, these large futures would be a part of every request, and the first one several times.
+            // Both futures are large, and are boxed so that requests without a key don't carry them.
             let sent = memory::counted(sidecar.budget.counter(), async {
                 capacity.await?.with_timeout(KEYED_TIMEOUT).send(message).await
             });

@@ -1,8 +1,8 @@
 //! The rule that holds even if the count is wrong: **lasting work takes its next step only while what the process really
 //! holds is within the budget.** Otherwise all such work waits, and [`Budget::shed`] frees memory until that is so again.
 //!
-//! A *step* is what a task does between two waits, and so one poll. Nobody knows whose the uncounted bytes are. So the count chooses what to
-//! end, and the allocator's figure says when to stop.
+//! A *step* is what a task does between two waits, and so one poll. Nobody knows whose the uncounted bytes are. So the
+//! count chooses what to end, and the allocator's figure says when to stop.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -136,25 +136,26 @@ impl Budget {
         has_freed()
     }
 
-    fn poll_room(&self, work: &Work, cx: &Context<'_>) -> Poll<Result<(), Shed>> {
-        if work.is_ended(cx.waker()) {
-            return Poll::Ready(Err(Shed));
-        }
+    fn poll_room(&self, work: &Work, cx: &Context<'_>) -> Poll<()> {
         if self.lacks_room() {
             work.wait(cx.waker());
             return Poll::Pending;
         }
-        Poll::Ready(Ok(()))
+        Poll::Ready(())
+    }
+
+    fn poll_room_or_end(&self, work: &Work, cx: &Context<'_>) -> Poll<Result<(), Shed>> {
+        if work.is_ended(cx.waker()) {
+            return Poll::Ready(Err(Shed));
+        }
+        self.poll_room(work, cx).map(Ok)
     }
 
     /// Runs work that several clients share. It waits for room, and is never ended: it goes with its last client.
     pub async fn run_shared<T>(&self, mut future: Pin<Box<impl Future<Output = T>>>) -> T {
         let work = self.shedding.work.begin(None);
         poll_fn(|cx| {
-            if self.lacks_room() {
-                work.wait(cx.waker());
-                return Poll::Pending;
-            }
+            ready!(self.poll_room(&work, cx));
             future.as_mut().poll(cx)
         })
         .await
@@ -171,7 +172,7 @@ impl Budget {
     ) -> Result<T, Shed> {
         let work = self.shedding.work.begin(Some(own_memory.clone()));
         poll_fn(|cx| {
-            ready!(self.poll_room(&work, cx))?;
+            ready!(self.poll_room_or_end(&work, cx))?;
             future.as_mut().poll(cx).map(Ok)
         })
         .await
@@ -191,7 +192,7 @@ impl Budget {
         let work = self.shedding.work.begin(Some(own_memory.clone()));
         let mut parts = Box::pin(parts);
         stream::poll_fn(move |cx| {
-            ready!(budget.poll_room(&work, cx))?;
+            ready!(budget.poll_room_or_end(&work, cx))?;
             parts.poll_next_unpin(cx).map_err(Into::into)
         })
     }

@@ -43,6 +43,7 @@ use machine::Cores;
                         `tests/bench hits [COMMIT]` reads the libraries' caches, beside their peers and those of COMMIT.\n\
                         `tests/bench commits` measures PostgreSQL's triggers, and the time from a commit to eight caches.\n\
                         `tests/bench libraries` runs each feature of the libraries, beside Redis and NATS.\n\
+                        `tests/bench calls` has the rates and CPU time of busy callers in each library, beside the same two.\n\
                         `tests/bench picture` draws tests/docs/results.svg from tests/RESULTS.md.\n\
                         OVERLAY_PROGRAMS may name a folder with both programs, which are then not built.")]
 struct Arguments {

@@ -20,6 +20,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from jobs import cpu_seconds
+from servers import children
+
 TITLES = ["With the servers", "Peer", "Wall time", "÷ peer", "CPU time of all programs", "÷ peer"]
 DEADLINE = 60
 # Without the sidecar's URL, our commands use the daemon's socket.
@@ -91,15 +94,9 @@ class Setting:
         return Comparison(label, Side(ours, mesh_pids()), "Redis", Side(theirs, [self.redis_pid]), count)
 
 
-def cpu_seconds(pid: int) -> float:
-    # This is the clock that clock_getcpuclockid(3) returns on Linux.
-    return time.clock_gettime(~pid << 3 | 2)
-
-
 def mesh_pids() -> list[int]:
     """The daemon and the sidecar, which are the other children of `overlay-operator local`."""
-    lists = Path(f"/proc/{os.getppid()}/task").glob("*/children")
-    pids = [int(pid) for children in lists for pid in children.read_text().split() if int(pid) != os.getpid()]
+    pids = [pid for pid in children(os.getppid()) if pid != os.getpid()]
     assert pids, "the mesh is no child of this program's parent"
     return pids
 

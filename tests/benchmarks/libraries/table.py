@@ -1,32 +1,24 @@
 """`tests/bench libraries`: the CPU time of each feature in each library, beside the clients of Redis and NATS.
 
-Each library has a *worker*, a program with a client for each system. It reads jobs, which are lines of JSON with the
-members of `Job`, and prints a line after each. This program measures the worker's CPU time around a job, so the
-servers' work doesn't count. A second worker for Go, the *feeder*, writes what the others read.
-
-The worker for Rust is in `tests/benchmarks/peers`. interfaces.py has the last rows of the table.
+It measures only the worker's CPU time, so the servers' work doesn't count. jobs.py describes the workers, and the one
+for Rust is in `tests/benchmarks/peers`. interfaces.py has the last rows of the table.
 """
 
 import argparse
 import contextlib
-import fnmatch
 import itertools
 import json
 import os
 import random
-import signal
-import socket
 import statistics
-import subprocess
 import sys
-import time
-from collections.abc import Iterable, Iterator
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import interfaces
+import servers
+from jobs import LIBRARIES, Job, Worker, cpu_seconds, in_turn, matching, print_cells, print_head
 
-LIBRARIES = {"threads": "Python", "asyncio": "Python, asyncio", "node": "Node.js", "go": "Go", "rust": "Rust"}
 SYSTEMS = ["overlay", "redis", "nats"]
 # What NATS has no counterpart for. Its client for Python needs asyncio, too.
 NOT_IN_NATS = {"list", "replay", "miss", "invalidate"}
@@ -34,22 +26,6 @@ NOT_IN_NATS = {"list", "replay", "miss", "invalidate"}
 NOT_IN_RUST = "rust.receive-packs"
 # A row that reads needs this job of the feeder first.
 FEEDS = {"get": "set", "list": "fill", "watch": "fill", "replay": "append"}
-
-
-@dataclass(frozen=True)
-class Job:
-    op: str
-    system: str
-    # A topic, key or prefix.
-    name: str
-    # A file with the data. It is JSON if it begins with a brace.
-    file: str
-    # The number of calls, or of the events of a burst, a subscription or a replay.
-    count: int = 1
-    # So many threads, tasks or goroutines share the calls.
-    lanes: int = 1
-    # The number of keys below the prefix.
-    keys: int = 0
 
 
 @dataclass(frozen=True)
@@ -107,33 +83,6 @@ ROWS = {
 }
 
 
-class Worker:
-    def __init__(self, command: list[str | Path]) -> None:
-        self.command = command
-        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-
-    def run(self, job: Job) -> None:
-        assert self._process.stdin and self._process.stdout
-        print(json.dumps(asdict(job)), file=self._process.stdin, flush=True)
-        if not self._process.stdout.readline():
-            sys.exit(f"{self.command[0]} has failed at {job}")
-
-    def cpu_seconds(self) -> float:
-        return interfaces.cpu_seconds(self._process.pid)
-
-    @contextlib.contextmanager
-    def stopped(self) -> Iterator[None]:
-        self._process.send_signal(signal.SIGSTOP)
-        try:
-            yield
-        finally:
-            self._process.send_signal(signal.SIGCONT)
-
-    def close(self) -> None:
-        self._process.kill()
-        self._process.wait()
-
-
 class Bench:
     def __init__(self, folder: Path, feeder: Worker) -> None:
         self._folder = folder
@@ -145,20 +94,20 @@ class Bench:
         """Returns the CPU seconds for each call or event."""
         job = self._prepare(row, system)
         if row.op == "first-call":
-            with contextlib.closing(Worker(worker.command)) as fresh:
+            with contextlib.closing(Worker(worker.library, worker.built)) as fresh:
                 fresh.run(replace(job, op="publish"))
-                return fresh.cpu_seconds()
+                return cpu_seconds(fresh.pid)
         if row.op in ("miss", "invalidate"):
             worker.run(replace(job, op="open-cache"))
         if row.op == "receive":
             worker.run(replace(job, op="subscribe"))
-        before = worker.cpu_seconds()
+        before = cpu_seconds(worker.pid)
         if row.op == "receive":
             # Each system's client then finds all events waiting, however fast its server is.
             with worker.stopped():
                 self._feeder.run(replace(job, op=row.sent_by, lanes=min(job.count, 6)))
         worker.run(job)
-        return (worker.cpu_seconds() - before) / job.count
+        return (cpu_seconds(worker.pid) - before) / job.count
 
     def forget_histories(self) -> None:
         """The mesh keeps messages for only two minutes, so each library replays new ones."""
@@ -191,45 +140,22 @@ def record(number: int) -> dict[str, object]:
     return {"id": number, "name": f"product-{number}", "price": 12.5, "tags": ["tea", "green"], "note": "first flush"}
 
 
-@contextlib.contextmanager
-def server(variable: str, *command: str | Path) -> Iterator[int]:
-    """Starts a server, and yields its process id. Its last argument is its port, which `variable` then names."""
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
-    os.environ[variable] = str(port)
-    with subprocess.Popen([*command, str(port)], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
-        try:
-            while process.poll() is None:
-                with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port)):
-                    break
-                time.sleep(0.05)
-            yield process.pid
-        finally:
-            process.kill()
-
-
 def measure_cell(bench: Bench, worker: Worker, library: str, row: Row, rounds: int) -> str:
     systems = SYSTEMS[:2] if library == "threads" or row.op in NOT_IN_NATS else SYSTEMS
     # Node.js optimises its code during the first few thousand calls, and that would be most of its CPU time.
     warm_ups = 6 if library == "node" and row.count > 100 else 1
     figures: dict[str, list[float]] = {system: [] for system in systems}
-    # Each round begins with another system.
     for number in range(warm_ups + rounds):
-        for system in systems[number % len(systems) :] + systems[: number % len(systems)]:
+        for system in in_turn(systems, number):
             figures[system].append(bench.measure(worker, row, system))
     ours, *theirs = (statistics.median(figures[system][warm_ups:]) for system in systems)
     ratios = ", ".join(interfaces.ratio(ours, figure) for figure in theirs)
     return f"{interfaces.duration(ours)} ({ratios})"
 
 
-def print_cells(cells: Iterable[str]) -> None:
-    print(f"| {' | '.join(cells)} |", flush=True)
-
-
 def print_libraries(cells: dict[str, str], scale: float) -> None:
     """`cells` has names such as go.get."""
-    print_cells(["CPU time of the client (÷ Redis, ÷ NATS)", *LIBRARIES.values()])
-    print_cells(["---"] * (1 + len(LIBRARIES)))
+    print_head(["CPU time of the client (÷ Redis, ÷ NATS)", *LIBRARIES.values()])
     for name, row in ROWS.items():
         found = [cells.get(f"{library}.{name}") for library in LIBRARIES]
         if any(found):
@@ -246,43 +172,27 @@ def main() -> None:
     )
     arguments = parser.parse_args()
     built = Path(os.environ["OVERLAY_INSTALLED"])
-    commands: dict[str, list[str | Path]] = {
-        "threads": [sys.executable, Path(__file__).with_name("worker.py"), "threads"],
-        "asyncio": [sys.executable, Path(__file__).with_name("worker.py"), "asyncio"],
-        "node": ["node", built / "worker.mjs"],
-        "go": [built / "worker"],
-        "rust": [os.environ["OVERLAY_BENCH_RUST"]],
-    }
-
-    def matching(names: Iterable[str]) -> list[str]:
-        return [name for name in names if any(fnmatch.fnmatch(name, pattern) for pattern in arguments.rows)]
-
-    names = [f"{library}.{row}" for library in commands for row in ROWS]
-    selected = matching(name for name in names if name != NOT_IN_RUST)
-    others = matching(interfaces.ROWS)
+    names = [f"{library}.{row}" for library in LIBRARIES for row in ROWS]
+    selected = matching((name for name in names if name != NOT_IN_RUST), arguments.rows)
+    others = matching(interfaces.ROWS, arguments.rows)
     if not selected and not others:
-        parser.error(f"no row matches: the libraries are {', '.join(commands)}")
+        parser.error(f"no row matches: the libraries are {', '.join(LIBRARIES)}")
 
-    nats = built / "nats.conf"
-    nats.write_text(f'host: 127.0.0.1\nmax_payload: 16MB\nmax_pending: 256MB\njetstream: {{store_dir: "{built}"}}\n')
-    redis = ["redis-server", "--bind", "127.0.0.1", "--save", "", "--client-output-buffer-limit", "pubsub 0 0 0"]
     with (
-        server("REDIS_PORT", *redis, "--port") as redis_pid,
-        server("NATS_PORT", os.environ["OVERLAY_BENCH_NATS"], "--config", nats, "--port"),
-        contextlib.closing(Worker(commands["go"])) as feeder,
+        servers.redis(built, copies=1) as redis,
+        servers.nats(built, copies=1),
+        contextlib.closing(Worker("go", built)) as feeder,
     ):
         bench = Bench(built, feeder)
-        # The feeder's first job for NATS creates the stream and the bucket.
-        bench.measure(feeder, replace(ROWS["publish"], count=1), "nats")
         cells = {}
         for library, of_library in itertools.groupby(selected, lambda name: name.partition(".")[0]):
             bench.forget_histories()
-            with contextlib.closing(Worker(commands[library])) as worker:
+            with contextlib.closing(Worker(library, built)) as worker:
                 for name in of_library:
                     row = ROWS[name.partition(".")[2]].scaled(arguments.scale)
                     cells[name] = measure_cell(bench, worker, library, row, arguments.repeat)
                     print(f"{name}: {cells[name]}", file=sys.stderr)
-        setting = interfaces.Setting(built, arguments.scale, redis_pid, bench.publish)
+        setting = interfaces.Setting(built, arguments.scale, redis.pids[0], bench.publish)
         last_rows = [interfaces.measure_row(setting, name, arguments.repeat) for name in others]
     print_libraries(cells, arguments.scale)
     if last_rows:

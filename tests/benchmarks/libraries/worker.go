@@ -1,4 +1,4 @@
-// The worker for Go, which table.py describes. All clients deliver bytes, so no reader decodes the application's JSON.
+// The worker for Go, which jobs.py describes. All clients deliver bytes, so no reader decodes the application's JSON.
 package main
 
 import (
@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"log"
+	"maps"
 	"os"
 	"strconv"
 	"sync"
@@ -21,8 +22,9 @@ import (
 var ctx = context.Background()
 
 type job struct {
-	Op, System, Name, File string
-	Count, Lanes, Keys     int
+	Op, System, Name, File    string
+	Count, Lanes, Keys, Since int
+	Addresses                 []address
 }
 
 type record struct {
@@ -40,11 +42,13 @@ type system struct {
 	subscribe    func(topic string)
 	receive      func(count int)
 	replay       func(topic string, count int)
-	get          func(key string)
+	get          func(key string) []byte
 	list, watch  func(prefix string) int
 	openCache    func(topic string)
 	cached       func(key string)
 	invalidate   func(topic, key string)
+	publisher    func(topic string) *overlay.Publisher
+	follow       func(at address, j job, take func(body []byte) bool) follower
 	// The feeder writes a key below a prefix, or a message that a replay finds.
 	fill   func(prefix, key string, data any)
 	append func(topic string, data any)
@@ -106,8 +110,10 @@ func newOverlay() system {
 		}
 	}
 	return system{
-		publish: publish,
-		append:  publish,
+		publish:   publish,
+		append:    publish,
+		publisher: func(topic string) *overlay.Publisher { return client.Publisher(topic) },
+		follow:    followOverlay,
 		burst: func(topic string, data any, count int) {
 			publisher := client.Publisher(topic)
 			for range count {
@@ -123,7 +129,7 @@ func newOverlay() system {
 		},
 		set:  func(key string, data any) { must(client.Set(ctx, key, data, 0)) },
 		fill: func(prefix, key string, data any) { must(client.Set(ctx, prefix+"/"+key, data, 0)) },
-		get:  func(key string) { _ = must(client.Get(ctx, key)).Value.Data },
+		get:  func(key string) []byte { return must(client.Get(ctx, key)).Value.Data },
 		list: func(prefix string) int {
 			patient, cancel := context.WithTimeout(ctx, 30*time.Second)
 			defer cancel()
@@ -146,10 +152,14 @@ func newOverlay() system {
 	}
 }
 
+func connectRedis() *redis.Client {
+	return redis.NewClient(&redis.Options{Addr: "127.0.0.1:" + os.Getenv("REDIS_PORT"), ReadTimeout: time.Minute})
+}
+
 // A prefix is a hash, a history is a stream, and the cache is golang-lru, which shares no loads. A subscriber
 // drops its keys.
 func newRedis() system {
-	client := redis.NewClient(&redis.Options{Addr: "127.0.0.1:" + os.Getenv("REDIS_PORT"), ReadTimeout: time.Minute})
+	client := connectRedis()
 	var channel, invalidations *redis.PubSub
 	cache := expirable.NewLRU[string, string](10_000, nil, time.Hour)
 	list := func(prefix string) int { return len(must(client.HGetAll(ctx, prefix).Result())) }
@@ -178,7 +188,7 @@ func newRedis() system {
 		replay: func(topic string, count int) { expect(len(must(client.XRange(ctx, topic, "-", "+").Result())), count) },
 		set:    func(key string, data any) { check(client.Set(ctx, key, encode(data), 0).Err()) },
 		fill:   func(prefix, key string, data any) { check(client.HSet(ctx, prefix, key, encode(data)).Err()) },
-		get:    func(key string) { must(client.Get(ctx, key).Bytes()) },
+		get:    func(key string) []byte { return must(client.Get(ctx, key).Bytes()) },
 		list:   list,
 		watch:  list,
 		openCache: func(topic string) {
@@ -208,8 +218,7 @@ func newRedis() system {
 func newNats() system {
 	client := must(nats.Connect("127.0.0.1:" + os.Getenv("NATS_PORT")))
 	stream := must(client.JetStream(nats.MaxWait(30 * time.Second)))
-	must(stream.AddStream(&nats.StreamConfig{Name: "stored", Subjects: []string{"stored.>"}, Storage: nats.MemoryStorage, MaxBytes: 64 << 20}))
-	bucket := must(stream.CreateKeyValue(&nats.KeyValueConfig{Bucket: "values", Storage: nats.MemoryStorage}))
+	bucket := must(stream.KeyValue("values"))
 	var subscription *nats.Subscription
 	return system{
 		publish: func(topic string, data any) { must(stream.Publish("stored."+topic, encode(data))) },
@@ -229,9 +238,10 @@ func newNats() system {
 			}
 			check(subscription.Unsubscribe())
 		},
-		set:  func(key string, data any) { must(bucket.Put(key, encode(data))) },
-		fill: func(prefix, key string, data any) { must(bucket.Put(prefix+"."+key, encode(data))) },
-		get:  func(key string) { must(bucket.Get(key)) },
+		set:    func(key string, data any) { must(bucket.Put(key, encode(data))) },
+		fill:   func(prefix, key string, data any) { must(bucket.Put(prefix+"."+key, encode(data))) },
+		get:    func(key string) []byte { return must(bucket.Get(key)).Value() },
+		follow: followNats,
 		watch: func(prefix string) int {
 			watcher := must(bucket.Watch(prefix + ".>"))
 			values := map[string][]byte{}
@@ -257,7 +267,7 @@ func repeat(j job, call func(number int)) {
 }
 
 func run(s system, j job, data any) {
-	map[string]func(){
+	jobs := map[string]func(){
 		"publish":    func() { repeat(j, func(int) { s.publish(j.Name, data) }) },
 		"append":     func() { repeat(j, func(int) { s.append(j.Name, data) }) },
 		"burst":      func() { s.burst(j.Name, data, j.Count) },
@@ -272,14 +282,17 @@ func run(s system, j job, data any) {
 		"open-cache": func() { s.openCache(j.Name) },
 		"miss":       func() { repeat(j, func(number int) { s.cached(strconv.Itoa(number)) }) },
 		"invalidate": func() { repeat(j, func(int) { s.invalidate(j.Name, "7") }) },
-	}[j.Op]()
+	}
+	maps.Copy(jobs, callJobs(s, j, data))
+	jobs[j.Op]()
 }
 
 func main() {
 	systems := map[string]func() system{
-		"overlay": sync.OnceValue(newOverlay),
-		"redis":   sync.OnceValue(newRedis),
-		"nats":    sync.OnceValue(newNats),
+		"overlay":          sync.OnceValue(newOverlay),
+		"redis":            sync.OnceValue(newRedis),
+		"replicated-redis": sync.OnceValue(newReplicatedRedis),
+		"nats":             sync.OnceValue(newNats),
 	}
 	// The first round of a row reads its file, and doesn't count.
 	data := map[string]any{}

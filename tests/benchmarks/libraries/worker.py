@@ -1,17 +1,17 @@
-"""The worker for Python, which table.py describes. Its argument is `threads` or `asyncio`.
+"""The worker for Python, which jobs.py describes. Its argument is `threads` or `asyncio`.
 
 Each system is written once. With threads, its calls return results in place of awaitables, and nothing suspends.
 """
 
 import asyncio
 import importlib
-import itertools
 import json
 import os
 import sys
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -39,10 +39,28 @@ async def load_async(key: str) -> str:
     return key
 
 
+def below(job: SimpleNamespace) -> list[str]:
+    """The keys or topics of a job."""
+    return [f"{job.name}.{index}" for index in range(job.keys)]
+
+
+# Checks a message, and returns whether it was the last.
+type Take = Callable[[Any], bool]
+
+
+@dataclass
+class Follower:
+    """An open subscription. `read` ends with its last message."""
+
+    read: Callable[[], Awaitable[object]]
+    close: Callable[[], Any]
+
+
 class Overlay:
     async def connect(self) -> None:
         library = importlib.import_module("rustyonions_overlay")
-        self._client = library.AsyncClient() if IS_ASYNC else library.Client()
+        self._new_client = library.AsyncClient if IS_ASYNC else library.Client
+        self._client = self._new_client()
         self._cache: Any = None
 
     async def publish(self, topic: str, data: object) -> None:
@@ -94,6 +112,20 @@ class Overlay:
     async def invalidate(self, _: str, key: str) -> None:
         await done(self._cache.invalidate(key))
 
+    def publisher(self, topic: str) -> Any:
+        return self._client.publisher(topic)
+
+    async def follow(self, address: dict[str, str], job: SimpleNamespace, take: Take) -> Follower:
+        client = self._new_client(address["url"], token_file=address["token_file"])
+        events = await done(client.subscribe(f"{job.name}.*", since=job.since / 1000 or None))
+
+        async def read() -> None:
+            # A gap has no data, and so fails.
+            while not take((await anext(events) if IS_ASYNC else next(events)).data):
+                pass
+
+        return Follower(read, client.close)
+
 
 class Redis:
     """A prefix is a hash, a history is a stream, and the cache is cachetools. A subscriber drops its keys."""
@@ -101,8 +133,8 @@ class Redis:
     _stop_listening: Callable[[], object] | None = None
 
     async def connect(self) -> None:
-        library = importlib.import_module("redis.asyncio" if IS_ASYNC else "redis")
-        self._client = library.Redis(host="127.0.0.1", port=int(os.environ["REDIS_PORT"]), max_connections=256)
+        self._library = importlib.import_module("redis.asyncio" if IS_ASYNC else "redis")
+        self._client = self._library.Redis(host="127.0.0.1", port=int(os.environ["REDIS_PORT"]), max_connections=256)
 
     async def publish(self, topic: str, data: object) -> None:
         await done(self._client.publish(topic, encode(data)))
@@ -166,6 +198,37 @@ class Redis:
         await done(self._client.publish(topic, key))
 
 
+class ReplicatedRedis(Redis):
+    """A topic is a stream, and a write returns once a replica has it."""
+
+    async def _confirmed(self, *command: object) -> None:
+        pipeline = self._client.pipeline(transaction=False)
+        pipeline.execute_command(*command)
+        pipeline.wait(1, 0)
+        await done(pipeline.execute())
+
+    async def publish(self, topic: str, data: object) -> None:
+        await self._confirmed("XADD", topic, "*", "data", encode(data))
+
+    async def set(self, key: str, data: object) -> None:
+        await self._confirmed("SET", key, encode(data))
+
+    async def follow(self, address: dict[str, str], job: SimpleNamespace, take: Take) -> Follower:
+        client = self._library.from_url(address["url"], socket_timeout=None)
+        await done(client.ping())
+        last_ids = {topic.encode(): b"0" for topic in below(job)}
+
+        async def read() -> None:
+            while True:
+                for topic, messages in await done(client.xread(last_ids, count=1000, block=0)):
+                    for _, fields in messages:
+                        if take(decode(fields[b"data"])):
+                            return
+                    last_ids[topic] = messages[-1][0]
+
+        return Follower(read, client.aclose if IS_ASYNC else client.close)
+
+
 class Nats:
     """`publish` waits for JetStream's answer. Bursts and subscriptions use core NATS."""
 
@@ -212,11 +275,34 @@ class Nats:
                     await watcher.stop()
                     return len(values)
 
+    async def follow(self, address: dict[str, str], job: SimpleNamespace, take: Take) -> Follower:
+        """The topics are new, so a consumer of all their messages serves both a replay and a live subscriber."""
+        client = await importlib.import_module("nats").connect(address["url"])
+        stream = client.jetstream(timeout=30)
+        complete = asyncio.get_running_loop().create_future()
 
-async def repeat(call: Callable[[], Awaitable[object]], job: SimpleNamespace) -> None:
+        async def handle(message: Any) -> None:
+            # The client would only log the error.
+            try:
+                if take(decode(message.data)):
+                    complete.set_result(None)
+            except Exception as error:
+                complete.set_exception(error)
+
+        subscription = await stream.subscribe(f"stored.{job.name}.*", stream="stored", cb=handle, ordered_consumer=True)
+
+        async def close() -> None:
+            consumer = await subscription.consumer_info()
+            await stream.delete_consumer("stored", consumer.name)
+            await client.close()
+
+        return Follower(lambda: complete, close)
+
+
+async def repeat(call: Callable[[int], Awaitable[object]], job: SimpleNamespace) -> None:
     async def lane(first: int) -> None:
-        for _ in range(first, job.count, job.lanes):
-            await call()
+        for number in range(first, job.count, job.lanes):
+            await call(number)
 
     if IS_ASYNC or job.lanes == 1:
         await asyncio.gather(*map(lane, range(job.lanes)))
@@ -224,36 +310,99 @@ async def repeat(call: Callable[[], Awaitable[object]], job: SimpleNamespace) ->
         list(threads.map(lambda first: next(lane(first).__await__(), None), range(job.lanes)))
 
 
+def tally(count: int, pad_length: int) -> Take:
+    missing = set(range(count))
+
+    def take(record: Any) -> bool:
+        assert len(record["pad"]) == pad_length
+        missing.remove(record["n"])
+        return not missing
+
+    return take
+
+
+def call_jobs(system: Any, job: SimpleNamespace, padding: Any) -> dict[str, Callable[[], Awaitable[object]]]:
+    """The jobs of calls.py."""
+
+    async def get_each() -> None:
+        keys = below(job)
+
+        async def get(number: int) -> None:
+            record = await system.get(keys[number % job.keys])
+            assert record["n"] == number % job.keys
+            assert len(record["pad"]) == len(padding)
+
+        await repeat(get, job)
+
+    async def write_each(write: Callable[[str, object], Awaitable[object]]) -> None:
+        names = below(job)
+        pad = padding.decode()
+        await repeat(lambda number: write(names[number % job.keys], {"n": number, "pad": pad}), job)
+
+    async def publisher_each() -> None:
+        publishers = {topic: system.publisher(topic) for topic in below(job)}
+
+        async def publish(topic: str, data: object) -> object:
+            future = publishers[topic].publish(data)
+            return await future if IS_ASYNC else future.result()
+
+        await write_each(publish)
+        for publisher in publishers.values():
+            await done(publisher.close())
+
+    async def follow() -> None:
+        for address in job.addresses:
+            followers.append(await system.follow(address, job, tally(job.count, len(padding))))
+
+    async def collect() -> None:
+        await repeat(lambda index: followers[index].read(), SimpleNamespace(count=len(followers), lanes=len(followers)))
+
+    async def unfollow() -> None:
+        while followers:
+            await done(followers.pop().close())
+
+    return {
+        "get-each": get_each,
+        "set-each": lambda: write_each(system.set),
+        "publish-each": lambda: write_each(system.publish),
+        "publisher-each": publisher_each,
+        "follow": follow,
+        "collect": collect,
+        "unfollow": unfollow,
+    }
+
+
 async def run(system: Any, job: SimpleNamespace, data: object) -> None:
-    async def read_all() -> None:
+    async def read_all(_: int) -> None:
         assert await getattr(system, job.op)(job.name) == job.keys
 
-    keys = map(str, itertools.count())
     jobs: dict[str, Callable[[], Awaitable[object]]] = {
-        "publish": lambda: repeat(lambda: system.publish(job.name, data), job),
+        "publish": lambda: repeat(lambda _: system.publish(job.name, data), job),
         "burst": lambda: system.burst(job.name, data, job.count),
         "subscribe": lambda: system.subscribe(job.name),
         "receive": lambda: system.receive(job.count),
         "replay": lambda: system.replay(job.name, job.count),
-        "set": lambda: repeat(lambda: system.set(job.name, data), job),
-        "get": lambda: repeat(lambda: system.get(job.name), job),
+        "set": lambda: repeat(lambda _: system.set(job.name, data), job),
+        "get": lambda: repeat(lambda _: system.get(job.name), job),
         "list": lambda: repeat(read_all, job),
         "watch": lambda: repeat(read_all, job),
         "open-cache": lambda: system.open_cache(job.name),
-        "miss": lambda: repeat(lambda: system.cached(next(keys)), job),
-        "invalidate": lambda: repeat(lambda: system.invalidate(job.name, "7"), job),
+        "miss": lambda: repeat(lambda number: system.cached(str(number)), job),
+        "invalidate": lambda: repeat(lambda _: system.invalidate(job.name, "7"), job),
+        **call_jobs(system, job, data),
     }
     await jobs[job.op]()
 
 
 async def main() -> None:
-    systems: dict[str, Overlay | Redis | Nats] = {}
+    types = {"overlay": Overlay, "redis": Redis, "replicated-redis": ReplicatedRedis, "nats": Nats}
+    systems: dict[str, Any] = {}
     # The first round of a row reads its file, and doesn't count.
     data: dict[str, object] = {}
     while line := await asyncio.to_thread(sys.stdin.readline):
         job = SimpleNamespace(**json.loads(line))
         if job.system not in systems:
-            systems[job.system] = globals()[job.system.title()]()
+            systems[job.system] = types[job.system]()
             await systems[job.system].connect()
         if job.file not in data:
             data[job.file] = decode(Path(job.file).read_bytes())
@@ -261,5 +410,6 @@ async def main() -> None:
         print(flush=True)
 
 
-threads = ThreadPoolExecutor(64)
+followers: list[Follower] = []
+threads = ThreadPoolExecutor(128)
 asyncio.run(main())

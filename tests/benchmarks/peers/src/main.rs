@@ -1,4 +1,4 @@
-//! The worker for Rust, which `tests/benchmarks/libraries/table.py` describes. All clients deliver bytes, so no reader
+//! The worker for Rust, which `tests/benchmarks/libraries/jobs.py` describes. All clients deliver bytes, so no reader
 //! decodes the application's JSON.
 
 mod system;

@@ -1,39 +1,8 @@
-//! The machine: its cores for servers and load generator, and its description for the results.
+//! The machine: the load of its processors, and its description for the results.
 
 use std::fs;
 
-use anyhow::{Context as _, Result, ensure};
-use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
-
-/// A core for the servers and one for the load generator.
-pub(crate) struct Cores {
-    servers: usize,
-    generator: usize,
-}
-
-impl Cores {
-    /// Chooses the first and the last core that this process may use.
-    pub(crate) fn find() -> Result<Self> {
-        let allowed = sched_getaffinity(None)?;
-        let cores: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core)).collect();
-        ensure!(cores.len() >= 2, "two cores are needed");
-        Ok(Self { servers: cores[0], generator: cores[cores.len() - 1] })
-    }
-
-    /// Runs `start` on the core of the servers. Processes that it starts stay there.
-    pub(crate) fn start_servers<T>(&self, start: impl FnOnce() -> Result<T>) -> Result<T> {
-        pin(self.servers)?;
-        let started = start();
-        pin(self.generator)?;
-        started
-    }
-}
-
-fn pin(core: usize) -> Result<()> {
-    let mut set = CpuSet::new();
-    set.set(core);
-    sched_setaffinity(None, &set).context("sched_setaffinity")
-}
+use anyhow::{Context as _, Result};
 
 /// The time of all processors since the machine has started.
 #[derive(Clone, Copy)]

@@ -16,9 +16,11 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use crate::dialect::CLIENT;
 use crate::servers::{self, NATS_RAISED, Server};
 use crate::wire::{Sender, Wire, dial};
+
+/// SPIFFE id of the load generator.
+pub(crate) const CLIENT: &str = "spiffe://overlay.test/ns/test/client/bench";
 
 /// What protects the connections with clients and between the servers.
 #[derive(Clone, Copy, PartialEq, Eq)]

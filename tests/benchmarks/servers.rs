@@ -1,21 +1,16 @@
-//! The measured servers: the floor, nats-server and the daemon. Each is a process, which stops when dropped.
+//! Starts a nats-server. It is a process, which stops when dropped.
 
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use overlay_protocol::config::{DaemonConfig, Profile};
-use overlay_tests::daemon::Daemon;
 use overlay_tests::process::Process;
 use overlay_tests::trust::{Authority, NODE};
 use overlay_tests::wait::{self, Poll};
 use tempfile::TempDir;
 
-use crate::dialect::{CLIENT, Dialect, Reach};
-use crate::machine::Cores;
-
-/// The floor or nats-server.
+/// A running nats-server.
 pub(crate) struct Server {
     // Fields drop in this order: the process ends before its files are removed.
     pub(crate) process: Process,
@@ -41,24 +36,9 @@ fn listening(mut process: Process, folder: TempDir, port: impl Fn(&str) -> Optio
     Ok(Server { process, address: SocketAddr::from(([127, 0, 0, 1], port)), _folder: folder })
 }
 
-/// Starts the floor, which is this program.
-pub(crate) fn floor(authority: &Authority) -> Result<Server> {
-    let folder = folder(authority)?;
-    let program = std::env::current_exe()?;
-    let process = Process::start("the floor", &program, &folder.path().join("log"), |command| {
-        command.arg("serve-floor").arg(folder.path());
-    })?;
-    listening(process, folder, |log| log.lines().next()?.parse().ok())
-}
-
 /// Limits of nats-server above the load.
 pub(crate) const NATS_RAISED: &str =
     "max_payload: 2MB\nmax_pending: 256MB\nmax_connections: 20000\nping_interval: \"1h\"\nwrite_deadline: \"30s\"\n";
-
-/// Starts nats-server with TLS and limits above the load.
-pub(crate) fn nats(program: &Path, authority: &Authority) -> Result<Server> {
-    nats_with(program, authority, |folder| format!("{NATS_RAISED}{}", nats_tls(folder)))
-}
 
 /// The configuration with which nats-server takes its certificate from a folder.
 pub(crate) fn nats_tls(folder: &str) -> String {
@@ -90,59 +70,4 @@ fn nats_port(ports: &Path) -> Option<u16> {
 pub(crate) fn nats_program() -> Result<PathBuf> {
     let path = std::env::var_os("OVERLAY_BENCH_NATS").context("OVERLAY_BENCH_NATS: run tests/bench")?;
     Ok(path.into())
-}
-
-/// Raises limits that a benchmark would otherwise measure.
-pub(crate) fn raise_limits(config: &mut DaemonConfig) {
-    let overlay = &mut config.overlay;
-    overlay.rps = 10_000_000;
-    overlay.per_peer_rps = 10_000_000;
-    overlay.inflight = 1_000_000;
-    overlay.per_peer_inflight = 1_000_000;
-    overlay.max_sessions = 16_384;
-    overlay.max_pending = 16_384;
-    overlay.memory_bytes = 4 << 30;
-    overlay.idle_timeout_ms = 3_600_000;
-    config.gossip.lane_depth_frames = 16_384;
-    config.gossip.store_bytes = 2 << 30;
-}
-
-/// Description of [`raise_limits`].
-pub(crate) const RAISED: &str = "rps and per_peer_rps 10,000,000; inflight and per_peer_inflight 1,000,000; max_pending 16,384; \
-     memory_bytes 4 GiB; idle_timeout_ms 3,600,000; lane_depth_frames 16,384; store_bytes 2 GiB";
-
-/// Starts the daemon with [`raise_limits`].
-pub(crate) fn daemon() -> Result<Daemon> {
-    Daemon::start(Profile::Macronode, raise_limits)
-}
-
-/// The three servers of a benchmark.
-pub(crate) struct Servers {
-    pub(crate) floor: Server,
-    pub(crate) nats: Server,
-    pub(crate) daemon: Daemon,
-    pub(crate) to_floor: Reach,
-    pub(crate) to_nats: Reach,
-    pub(crate) to_daemon: Reach,
-}
-
-impl Servers {
-    /// Starts them on the core for servers.
-    pub(crate) fn start(cores: &Cores) -> Result<Self> {
-        cores.start_servers(|| {
-            let daemon = daemon()?;
-            let authority = &daemon.authority;
-            let floor = floor(authority)?;
-            let nats = nats(&nats_program()?, authority)?;
-            let oap = Dialect::Oap(daemon.token(CLIENT)?);
-            Ok(Self {
-                to_floor: Reach::new("floor", floor.address, Dialect::Floor, authority)?,
-                to_nats: Reach::new("nats-server", nats.address, Dialect::Nats, authority)?,
-                to_daemon: Reach::new("overlay-daemon", daemon.address, oap, authority)?,
-                floor,
-                nats,
-                daemon,
-            })
-        })
-    }
 }

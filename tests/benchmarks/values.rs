@@ -1,22 +1,17 @@
-//! Values over HTTP beside NATS KV and etcd, each with three servers, and what they cost a daemon. All programs share all cores.
+//! Values over HTTP beside NATS KV and etcd, each with three servers. All programs share all cores.
 
 mod etcd;
 mod reads;
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;
-use overlay_tests::process::{cpu_time, proc_field};
 use overlay_tests::wait::{self, now};
-use overlay_tests::{http, local_mesh};
 use serde_json::Map;
 use tokio::runtime::Runtime;
 
 use crate::Scale;
-use crate::figures::{Figures, Grouped, percentile, print_head};
+use crate::figures::{Figures, percentile, print_head};
 use crate::fleet::{Fleet, RAISED_SPEC};
-use crate::link::loopback_bytes;
 use crate::nats_cluster::{NatsCluster, Security};
 use crate::wire::{Http, Sender, Wire, payload};
 use etcd::Etcd;
@@ -25,8 +20,6 @@ const WATCHERS: usize = 100;
 const WRITES: u32 = 100;
 const KEYS: usize = 100_000;
 const BYTES: usize = 100;
-/// Daemons compare their values once in this time.
-const IDLE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy)]
 enum Kind {
@@ -51,10 +44,9 @@ fn values(count: usize) -> Vec<(String, String)> {
 pub(crate) enum Table {
     Reads,
     Watches,
-    Costs,
 }
 
-pub(crate) const TABLES: [Table; 3] = [Table::Reads, Table::Watches, Table::Costs];
+pub(crate) const TABLES: [Table; 2] = [Table::Reads, Table::Watches];
 
 pub(crate) fn rows(scale: Scale, tables: &[Table]) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -62,7 +54,6 @@ pub(crate) fn rows(scale: Scale, tables: &[Table]) -> Result<()> {
         match table {
             Table::Reads => reads::rows(&runtime, scale)?,
             Table::Watches => watches(&runtime, scale)?,
-            Table::Costs => costs(&runtime, scale)?,
         }
     }
     Ok(())
@@ -150,56 +141,4 @@ async fn round(kind: Kind, values: &[(String, String)], scale: Scale) -> Result<
             Ok([write_ms, list_ms(etcd.list("many/"), KEYS).await?])
         }
     }
-}
-
-/// Prints what meshes of three sizes need to be filled, to restart a daemon, and while nothing changes.
-fn costs(runtime: &Runtime, scale: Scale) -> Result<()> {
-    println!();
-    print_head(&[
-        "keys",
-        "their size, KiB",
-        "ms to set them",
-        "ms until a restarted daemon has them",
-        "its private memory, KiB",
-        "idle: its CPU µs a second",
-        "idle: wire bytes a second, whole mesh",
-    ]);
-    for count in [1, KEYS / 10, KEYS] {
-        let mut fleet = Fleet::start(3, RAISED_SPEC)?;
-        let sidecar = fleet.start_sidecars(1, true)?[0];
-        let values = values(count);
-        let began = now();
-        runtime.block_on(fill(&Http(fleet.token()), sidecar, &values))?;
-        let fill_ms = began.elapsed().as_secs_f64() * 1e3;
-        let (restart_ms, process) = restart(&fleet, count)?;
-        let usage = || anyhow::Ok([cpu_time(process)?.as_secs_f64() * 1e6, loopback_bytes()? as f64]);
-        let before = usage()?;
-        let idle = scale.time(IDLE);
-        std::thread::sleep(idle);
-        let after = usage()?;
-        let kib = proc_field(&format!("/proc/{process}/status"), "RssAnon:")? as f64;
-        let [cpu, bytes] = [0, 1].map(|index| (after[index] - before[index]) / idle.as_secs_f64());
-        let row = [count as f64, (count * (16 + BYTES)) as f64 / 1_024.0, fill_ms, restart_ms, kib, cpu, bytes];
-        println!("| {} |", row.map(|figure| Grouped(figure).to_string()).join(" | "));
-    }
-    Ok(())
-}
-
-/// Kills the last daemon. Returns the milliseconds from the start of the next one until that has all keys, and its process.
-fn restart(fleet: &Fleet, count: usize) -> Result<(f64, u32)> {
-    let daemon = &fleet.daemons()[2];
-    let mesh = fleet.mesh();
-    let old = mesh.process_of(daemon)?;
-    local_mesh::kill(old)?;
-    let mut began = now();
-    let pause = || std::thread::sleep(Duration::from_millis(5));
-    while !mesh.process_of(daemon).is_ok_and(|new| new != old) {
-        began = now();
-        pause();
-    }
-    while daemon.metrics().ok().and_then(|text| http::metric_sum(&text, "overlay_values")) != Some(count as f64) {
-        ensure!(began.elapsed() < wait::DEADLINE, "the daemon has not got its values");
-        pause();
-    }
-    Ok((began.elapsed().as_secs_f64() * 1e3, mesh.process_of(daemon)?.as_raw_pid().unsigned_abs()))
 }

@@ -12,12 +12,12 @@ use overlay_tests::objects::write_file;
 use overlay_tests::wait::now;
 use tempfile::TempDir;
 
+use super::Options;
 use super::pods::Pods;
 use super::rsync::{self, Rsync};
 use super::ssh::Ssh;
-use super::{Options, begin_table};
 use crate::Scale;
-use crate::figures::{Figures, Grouped};
+use crate::figures::{Figures, Grouped, print_head};
 
 const LARGE_FILES: u64 = 20;
 /// Besides the followers, the original and up to three daemons hold a folder.
@@ -35,7 +35,8 @@ pub(super) enum Kind {
 }
 
 pub(super) fn rows(options: &Options, scale: Scale) -> Result<()> {
-    begin_table(options.followers.into());
+    println!();
+    print_head(&["content", "system", &format!("ms until the last of {} has it", options.followers)]);
     let systems = Systems::start(&options.only, options.followers.into())?;
     let name = format!("{} MB in {LARGE_FILES} files", options.megabytes);
     let megabytes = options.megabytes * (u64::from(options.followers) + OTHER_COPIES);

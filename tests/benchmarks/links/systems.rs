@@ -16,9 +16,8 @@ use rustix::process::Signal;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use crate::dialect::CLIENT;
 use crate::fleet::{TOPIC, wait_until_listening};
-use crate::nats_cluster::NatsCluster;
+use crate::nats_cluster::{CLIENT, NatsCluster};
 use crate::wire::{Http, Sender, Wire, dial};
 
 /// The port at which the servers reach each other.

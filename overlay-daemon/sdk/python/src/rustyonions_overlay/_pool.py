@@ -10,15 +10,15 @@ from ._http import Address
 from ._signals import raise_if_foreign
 from ._tcp import Endpoint, Socket
 
-_MAX_IDLE = 16
 # A router may have forgotten a connection that was idle for more seconds, and would drop its packets in silence.
 _MAX_IDLE_TIME = 5.0
 
 
 class Pool:
-    """Keeps a few idle channels of one kind, for any thread.
+    """Keeps the idle channels of one kind, for any thread: as many as were recently in use at the same time.
 
-    Callers bound the number of busy channels. With a limit here, slow requests would block all others.
+    Callers bound the number of busy channels, and so that of idle ones. With a limit here, slow requests would block
+    all others.
     """
 
     def __init__(self, kind: type[Socket], address: Address, tls: ssl.SSLContext | None) -> None:
@@ -28,6 +28,10 @@ class Pool:
         self._idle: deque[Channel] = deque()
         self._busy: set[Socket] = set()
         self._is_closed = False
+
+    @property
+    def is_closed(self) -> bool:
+        return self._is_closed
 
     async def take(self, deadline: float) -> Channel:
         """The caller passes the channel to `put_back`, `discard` or `detach`."""
@@ -47,11 +51,12 @@ class Pool:
         return await self._open(last, deadline, deadline)
 
     def put_back(self, channel: Channel) -> None:
-        if not channel.reader.is_reusable or len(self._idle) >= _MAX_IDLE:
+        if not channel.reader.is_reusable:
             self.discard(channel)
             return
         self.detach(channel)
         self._idle.append(channel)
+        self._close_surplus(channel.last_used)
         if self._is_closed:
             self.close()
 
@@ -76,6 +81,15 @@ class Pool:
             return self._idle.pop()
         except IndexError:
             return None
+
+    def _close_surplus(self, now: float) -> None:
+        """`take` prefers the newest channel, so those that the load doesn't need grow old."""
+        try:
+            while now > self._idle[0].last_used + _MAX_IDLE_TIME:
+                self._idle.popleft().socket.close()
+        except IndexError:
+            # Other threads have taken the rest.
+            pass
 
     def _lend(self, socket: Socket) -> None:
         self._busy.add(socket)

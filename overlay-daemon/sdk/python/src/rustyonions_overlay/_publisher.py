@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import os
 import threading
+import time
 from collections import deque
 from collections.abc import Sequence
 from concurrent.futures import Future
@@ -13,12 +14,17 @@ from typing import Self
 from ._encoding import PACK, encode, encode_json, message_headers, segment
 from ._process import PerProcess, start_thread
 from ._sidecar import ForkError, OverlayError, Request, Sidecar
+from ._waiting import Signal
 
 _MAX_QUEUED_EVENTS = 10_000
 _MAX_QUEUED_BYTES = 16 << 20
 # A pack grows only to this size. A single event may be larger, up to what fits into a message with its brackets.
 _PACK_BYTES = 256 << 10
 _MAX_EVENT_BYTES = (1 << 20) - 3
+# Before the next request, the callers that were just answered get at most so many seconds to publish again.
+_MAX_YIELD_TIME = 0.01
+# Threads get at most so many turns for that.
+_MAX_TURNS = 8
 
 
 def publish_request(topic: str, body: bytes, content_type: str, headers: dict[str, str], timeout: float) -> Request:
@@ -64,6 +70,17 @@ def _set_results(events: Sequence[_Event]) -> None:
             result.set_exception(event.outcome)
             # The publisher logs a failure once. asyncio would do it again for each error that nobody has looked at.
             result.exception()
+
+
+def _wait_for_turn(loop: asyncio.AbstractEventLoop) -> None:
+    """Waits until the tasks have run that `_settle` has woken: one turn sets their results, and the next runs them."""
+    has_turned = Signal()
+    try:
+        loop.call_soon_threadsafe(loop.call_soon, has_turned.set)
+    except RuntimeError:
+        # The loop is closed.
+        return
+    has_turned.wait(_MAX_YIELD_TIME)
 
 
 class _Queue:
@@ -197,6 +214,29 @@ class _Queue:
         for index, event in enumerate(batch):
             event.outcome = f"{id}.{index}" if is_pack else str(id)
         _settle(batch)
+        if self._thread and self._may_pack_more():
+            self._yield_to_callers(batch)
+
+    def _may_pack_more(self) -> bool:
+        with self._lock:
+            if self._refusal or self._bytes >= _PACK_BYTES:
+                return False
+            return not self._events or self._events[0].content_type == PACK
+
+    def _yield_to_callers(self, batch: list[_Event]) -> None:
+        """Lets the callers of a batch publish again. Otherwise, two halves of them would alternate."""
+        result = batch[-1].result
+        if not isinstance(result, Future):
+            _wait_for_turn(result.get_loop())
+            return
+        deadline = time.monotonic() + _MAX_YIELD_TIME
+        expected = len(self._events) + len(batch)
+        for _ in range(_MAX_TURNS):
+            count_before = len(self._events)
+            time.sleep(0)
+            count = len(self._events)
+            if count == count_before or count >= expected or time.monotonic() >= deadline:
+                return
 
     def _handle_failure(self, batch: list[_Event], error: OverlayError) -> None:
         self._unreported = self._unreported or error

@@ -25,6 +25,9 @@ _VISIT_PAUSE = 5.0
 
 def stream_request(path: str, query: list[tuple[str, str]], timeout: float, closed: threading.Event) -> Request:
     headers = {"Accept": "application/x-ndjson", "Connection": "close"}
+    if path == "/messages":
+        # A line for each event would cost a subscriber nearly half its speed, so the library unpacks.
+        headers["Overlay-Packs"] = "whole"
     path += "?" + urlencode([*query, ("heartbeat", "1s")])
     return Request("GET", path, timeout, headers, closed=closed)
 

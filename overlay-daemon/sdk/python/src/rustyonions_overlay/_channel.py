@@ -74,10 +74,20 @@ class Channel:
         if is_stream and head.is_success:
             return head
         while not reader.is_complete:
-            self.feed(await self.socket.receive(LARGE_READ, deadline))
+            await self.receive(deadline)
         self.last_used = _clock.now()
         # The reader keeps its head while the channel is idle, so the body goes into a copy.
         return Response(head.status_code, head.headers, reader.take_body(), head.reason_phrase)
+
+    async def receive(self, deadline: float) -> None:
+        """Reads more of the body."""
+        self.feed(await self.socket.receive(LARGE_READ, deadline))
+
+    def finish_now(self) -> None:
+        """Reads the end of a stream if it has arrived. Only then is the channel of further use."""
+        if not self.reader.is_complete and (data := self.socket.receive_now(SMALL_READ)) is not None:
+            self.feed(data)
+        self.last_used = _clock.now()
 
     def feed(self, data: bytes) -> None:
         """Takes what a read of the socket has returned."""

@@ -62,7 +62,7 @@ class Client(_BaseClient):
     ) -> str:
         """Publishes bytes, text or JSON. Returns the message's id once the mesh has accepted it."""
         request = publish_request(topic, *encode(data), _publish_headers(sender, traceparent), timeout)
-        return str(self._sidecar.read_json(self._sidecar.send(request))["id"])
+        return str(self._sidecar.read_json(self._sidecar.call(request))["id"])
 
     def publisher(self, topic: str, *, sender: str | None = None, timeout: float = TIMEOUT) -> Publisher:
         """Returns a publisher that keeps the order of its calls. `timeout` applies to each of its requests."""
@@ -78,11 +78,11 @@ class Client(_BaseClient):
 
     def get(self, key: str, *, timeout: float = READ_TIMEOUT) -> Answer:
         """Reads a key. Raises OverlayError if the mesh can't tell whether it has a value."""
-        return _values.read_answer(self._sidecar.send(_values.get_request(key, timeout)))
+        return _values.read_answer(self._sidecar.call(_values.get_request(key, timeout)))
 
     def set(self, key: str, data: object, *, ttl: float | None = None, timeout: float = TIMEOUT) -> str:
         """Sets a key to bytes, text or JSON, for `ttl` seconds or as long as the mesh allows. Returns the version."""
-        response = self._sidecar.send(_values.set_request(key, data, ttl, timeout))
+        response = self._sidecar.call(_values.set_request(key, data, ttl, timeout))
         return str(self._sidecar.read_json(response)["version"])
 
     def delete(self, key: str, *, timeout: float = TIMEOUT) -> None:
@@ -153,7 +153,7 @@ class AsyncClient(_BaseClient):
     ) -> str:
         """Publishes bytes, text or JSON. Returns the message's id once the mesh has accepted it."""
         request = publish_request(topic, *encode(data), _publish_headers(sender, traceparent), timeout)
-        return str(self._sidecar.read_json(await self._sidecar.send_async(request))["id"])
+        return str(self._sidecar.read_json(await self._sidecar.call_async(request))["id"])
 
     def publisher(self, topic: str, *, sender: str | None = None, timeout: float = TIMEOUT) -> AsyncPublisher:
         """Returns a publisher that keeps the order of its calls. `timeout` applies to each of its requests."""
@@ -169,11 +169,11 @@ class AsyncClient(_BaseClient):
 
     async def get(self, key: str, *, timeout: float = READ_TIMEOUT) -> Answer:
         """Reads a key. Raises OverlayError if the mesh can't tell whether it has a value."""
-        return _values.read_answer(await self._sidecar.send_async(_values.get_request(key, timeout)))
+        return _values.read_answer(await self._sidecar.call_async(_values.get_request(key, timeout)))
 
     async def set(self, key: str, data: object, *, ttl: float | None = None, timeout: float = TIMEOUT) -> str:
         """Sets a key to bytes, text or JSON, for `ttl` seconds or as long as the mesh allows. Returns the version."""
-        response = await self._sidecar.send_async(_values.set_request(key, data, ttl, timeout))
+        response = await self._sidecar.call_async(_values.set_request(key, data, ttl, timeout))
         return str(self._sidecar.read_json(response)["version"])
 
     async def delete(self, key: str, *, timeout: float = TIMEOUT) -> None:

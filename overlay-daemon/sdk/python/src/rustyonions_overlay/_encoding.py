@@ -78,7 +78,17 @@ def plain(name: str) -> str:
 
 def segment(name: str) -> str:
     """A topic or key as one segment of a path. A proxy would resolve the segments `.` and `..`."""
+    if type(name) is str and name.isascii():
+        return name.translate(_ASCII_SEGMENTS)
+    return _quote_segment(name)
+
+
+def _quote_segment(name: str) -> str:
     return quote(name, safe="").replace(".", "%2E")
+
+
+# Each character of ASCII as a segment. `quote` takes several times as long as this table.
+_ASCII_SEGMENTS = [_quote_segment(chr(code)) for code in range(128)]
 
 
 def repeated(parameter: str, names: Sequence[str]) -> list[tuple[str, str]]:

@@ -54,5 +54,10 @@ class Response:
     def is_success(self) -> bool:
         return 200 <= self.status_code < 300
 
+    @property
+    def leaves_effect_unknown(self) -> bool:
+        """Whether a write may have had an effect, although this is an error."""
+        return self.status_code >= 500 and self.status_code != 503
+
     def json(self) -> Any:
         return json.loads(self.content.decode())

@@ -311,6 +311,12 @@ class InMemorySidecar(Sidecar):
         await asyncio.sleep(0)
         return self.send(request)
 
+    def call(self, request: Request) -> Response:
+        return self.send(request)
+
+    async def call_async(self, request: Request) -> Response:
+        return await self.send_async(request)
+
     def connect(self, request: Request) -> _Stream:
         return self._open_exchange().connect(request)
 

@@ -150,8 +150,9 @@ def start_thread(name: str, run: Callable[[], None], *, daemon: bool) -> Library
     """Returns None if the caller must do the work itself."""
     if not may_leave_threads():
         return None
-    thread = LibraryThread(target=run, name=name, daemon=daemon)
     try:
+        # An isolated interpreter refuses to create a daemon thread.
+        thread = LibraryThread(target=run, name=name, daemon=daemon)
         thread.start()
     except RuntimeError:
         return None

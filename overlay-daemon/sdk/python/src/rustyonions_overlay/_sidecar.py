@@ -10,14 +10,19 @@ import time
 import weakref
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, Protocol
 
 from . import _clock
+from ._calls import MAX_FRAME_BYTES, Queue
 from ._channel import Channel
 from ._connection import AsyncConnection, AsyncHttpConnection, HttpConnection, SyncConnection
+from ._frames import encode_call
 from ._http import Address, Response
 from ._pool import Pool
 from ._process import PerProcess, warn
+from ._senders import LoopQueues, ThreadQueues
+from ._shared_request import Route
 from ._signals import raise_if_foreign
 from ._tcp import AsyncSocket, BlockingSocket, complete
 from ._token import Token, TokenError
@@ -35,6 +40,8 @@ _WARNING_INTERVAL = 60.0
 _LONG_PATH = 4 << 10
 # The sidecar takes 64 KiB of URL and headers. Its advice for more is to send a form, which only a subscription can.
 _MAX_PATH = 56 << 10
+# The status of a shared call whose value is too large to share a response.
+_READ_ALONE = 421
 
 
 class OverlayError(Exception):
@@ -90,11 +97,20 @@ class _Resources:
 
     pool: Pool
     async_pool: Pool
+    queues: ThreadQueues
+    async_queues: LoopQueues
     # A part that runs a thread is referenced by that thread.
     parts: weakref.WeakSet[_Part] = field(default_factory=weakref.WeakSet)
     parts_lock: threading.Lock = field(default_factory=threading.Lock)
     # Wakes the threads that pause before a retry.
     closed: threading.Event = field(default_factory=threading.Event)
+
+
+def _new_resources(address: Address, token: Token, tls: ssl.SSLContext | None) -> _Resources:
+    route = Route(address, token)
+    pool = Pool(BlockingSocket, address, tls)
+    async_pool = Pool(AsyncSocket, address, tls)
+    return _Resources(pool, async_pool, ThreadQueues(route, pool), LoopQueues(route, async_pool))
 
 
 class Sidecar:
@@ -123,10 +139,7 @@ class Sidecar:
         self.is_closed = False
         # Loading the system's certificates is slow, and plain HTTP needs none.
         tls = ssl.create_default_context() if self.address.is_tls else None
-        address = self.address
-        self._resources = PerProcess(
-            lambda: _Resources(Pool(BlockingSocket, address, tls), Pool(AsyncSocket, address, tls))
-        )
+        self._resources = PerProcess(partial(_new_resources, self.address, self.token, tls))
         self._warned: dict[str, float] = {}
 
     def warn(self, text: str, error: Exception | None = None) -> None:
@@ -154,6 +167,26 @@ class Sidecar:
 
     async def send_async(self, request: Request) -> Response:
         answer = await self._send_async(_Attempts(self, request, is_stream=False))
+        return answer.response
+
+    def call(self, request: Request) -> Response:
+        """Sends a `get`, `publish` or `set`. Its first attempt may share a request with others."""
+        resources = self._resources.get()
+        attempts = _Attempts(self, request, is_stream=False)
+        outcome = complete(attempts.make_first(resources.queues.of(request.method)))
+        if isinstance(outcome, Response):
+            return outcome
+        resources.closed.wait(outcome)
+        return self._send(attempts).response
+
+    async def call_async(self, request: Request) -> Response:
+        """Sends a `get`, `publish` or `set`. Its first attempt may share a request with others."""
+        attempts = _Attempts(self, request, is_stream=False)
+        outcome = await attempts.make_first(self._resources.get().async_queues.of(request.method))
+        if isinstance(outcome, Response):
+            return outcome
+        await asyncio.sleep(outcome)
+        answer = await self._send_async(attempts)
         return answer.response
 
     def connect(self, request: Request) -> SyncConnection:
@@ -251,6 +284,41 @@ class _Attempts:
             return self._handle_no_answer(error)
         return answer if pause is None else pause
 
+    async def make_first(self, queue: Queue[Any]) -> Response | float:
+        """Makes the first attempt, through the queue. Returns the answer, or the pause before the next attempt."""
+        request = self.request
+        is_small = len(request.path) + len(request.body) < MAX_FRAME_BYTES
+        try:
+            if is_small and not queue.hold_if_free(self) and (frame := self._encode_frame()):
+                shared = await queue.share(frame, self._deadline, self)
+                if shared.response and shared.response.status_code != _READ_ALONE:
+                    self._token = shared.token
+                    return self._handle_shared_response(shared.response)
+                if self._idempotency_key and shared.may_be_begun:
+                    self._maybe_accepted = True
+                if time.monotonic() >= self._deadline:
+                    return self._handle_no_answer(ConnectionError("timed out"))
+            outcome = await self.make(queue.pool)
+        finally:
+            queue.release(self)
+        return outcome.response if isinstance(outcome, _Answer) else outcome
+
+    def _encode_frame(self) -> bytes | None:
+        """Returns None if the call is too large to share a request."""
+        request = self.request
+        headers = request.headers
+        if self._idempotency_key:
+            headers = headers | {"Idempotency-Key": self._idempotency_key}
+        frame = encode_call(request.method, request.path, headers, request.body)
+        return frame if len(frame) <= MAX_FRAME_BYTES else None
+
+    def _handle_shared_response(self, response: Response) -> Response | float:
+        try:
+            pause = self._handle_response(response)
+        except TokenError as error:
+            return self._handle_no_answer(error)
+        return response if pause is None else pause
+
     def _encode(self) -> bytes:
         request = self.request
         self._token = self._sidecar.token.read()
@@ -282,8 +350,9 @@ class _Attempts:
 
     def _handle_response(self, response: Response) -> float | None:
         """Returns None if this is the answer."""
-        for warning in response.headers.get("Overlay-Warning", "").splitlines():
-            self._sidecar.warn(warning)
+        if warnings := response.headers.get("Overlay-Warning"):
+            for warning in warnings.splitlines():
+                self._sidecar.warn(warning)
         status = response.status_code
         # Only the 404 of an absent key has this header. Any other comes from a wrong path.
         if response.is_success or (status == 404 and "Overlay-Current" in response.headers):
@@ -293,7 +362,7 @@ class _Attempts:
             self._detail = str(response.json()["detail"])
         except ValueError, LookupError, TypeError:
             self._detail = response.reason_phrase
-        if self._idempotency_key and status >= 500 and status != 503:
+        if self._idempotency_key and response.leaves_effect_unknown:
             self._maybe_accepted = True
         if (retry_after := response.headers.get("Retry-After", "")).isdecimal():
             return self._pause(max(float(retry_after), RETRY_PAUSE))

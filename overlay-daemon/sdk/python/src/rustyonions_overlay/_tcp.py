@@ -27,7 +27,7 @@ LARGE_READ = 256 << 10
 # No step waits longer, even in a request that has no deadline.
 _LONGEST_STEP = 30.0
 # After an event loop was blocked, its timers may run before it reads the sockets. It gets so many turns to do that.
-_GRACE_TURNS = 3
+GRACE_TURNS = 3
 # The timers of gevent and eventlet may be so many seconds early.
 _TIMER_ERROR = 0.005
 
@@ -197,7 +197,7 @@ class AsyncSocket(Socket):
         Unlike `_cancel_at`, it spares a step whose bytes have arrived while the loop was blocked. It works only on a
         socket that is connected.
         """
-        self._alarm: asyncio.Handle = self._loop.call_later(_seconds_until(deadline), self._time_out, _GRACE_TURNS)
+        self._alarm: asyncio.Handle = self._loop.call_later(_seconds_until(deadline), self._time_out, GRACE_TURNS)
         try:
             result = await step
             if not self._has_timed_out:

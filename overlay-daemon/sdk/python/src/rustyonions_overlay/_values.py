@@ -5,6 +5,7 @@ import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, fields
 from datetime import datetime
+from functools import lru_cache
 from typing import Any, NoReturn
 from urllib.parse import urlencode
 
@@ -126,6 +127,7 @@ def read_listing(members: Event, large: dict[str, Answer]) -> Listing:
     return Listing(values=values, current=current, remembers_since=remembers_since_of(members))
 
 
+@lru_cache(maxsize=64)
 def _is_json(content_type: str) -> bool:
     return content_type.partition(";")[0].strip().lower().endswith(("/json", "+json"))
 

@@ -4,7 +4,7 @@ A command is a line of JSON with `id`, `op` and arguments, and runs beside all o
 `result` or `error`. Times are in seconds. {"$bytes": HEX} stands for bytes, {"$invalid": KIND} for data that no library
 may send, and {"$enum": TEXT} for a member of a Python enum. The application also reports each `change` of its watch,
 and each `load` of its caches, which this side answers with the command `loaded`. The commands for the cache apply to a
-second one if `what` is "inner".
+second one if `what` is "inner". A line may also have a list of commands, which begin at the same moment.
 """
 
 import itertools
@@ -17,6 +17,7 @@ from concurrent.futures import Future, wait
 from dataclasses import dataclass
 from pathlib import Path
 from subprocess import PIPE
+from typing import Any
 
 from mesh import DEADLINE, PROGRAMS, Process, until
 
@@ -96,13 +97,15 @@ class App:
         threading.Thread(target=self._read, daemon=True).start()
 
     def start(self, op, **arguments):
-        id = next(self._ids)
-        future = self._calls[id] = Future()
-        future.id = id
-        with self._input:
-            self.process.stdin.write(json.dumps({"id": id, "op": op, **arguments}).encode() + b"\n")
-            self.process.stdin.flush()
+        future = self._expect_answer()
+        self._write({"id": future.id, "op": op, **arguments})
         return future
+
+    def start_together(self, commands: list[dict[str, Any]]) -> list[Future[Any]]:
+        """Unlike the command `together`, this gives each command a result of its own."""
+        futures = [self._expect_answer() for _ in commands]
+        self._write([{"id": future.id} | command for future, command in zip(futures, commands, strict=True)])
+        return futures
 
     def call(self, op, **arguments):
         call = self.start(op, **arguments)
@@ -164,6 +167,17 @@ class App:
     def counts(self, *names):
         stats = self.call("stats")
         return [stats[name] for name in names]
+
+    def _expect_answer(self) -> Future[Any]:
+        future = Future()
+        future.id = next(self._ids)
+        self._calls[future.id] = future
+        return future
+
+    def _write(self, line: object) -> None:
+        with self._input:
+            self.process.stdin.write(json.dumps(line).encode() + b"\n")
+            self.process.stdin.flush()
 
     def _abort(self):
         """Returns the application's state, its last output and its log, to which Python and Go add their stacks."""

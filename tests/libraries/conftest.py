@@ -14,7 +14,8 @@ from pathlib import Path
 
 import pytest
 from app import COMMANDS, INSTALLED, App
-from mesh import Mesh, Process, Sidecar
+from call_relay import CallRelay
+from mesh import PROGRAMS, Mesh, Process, Sidecar
 from relay import Relay
 
 LIBRARY = {"PYTHONPATH": str(INSTALLED / "python"), "PYTHONFAULTHANDLER": "1"}
@@ -83,8 +84,8 @@ class World:
         """A mesh for this test alone."""
         return self.stack.enter_context(running_mesh({"replicas": 1} | spec))
 
-    def sidecar(self, mesh, daemon=0):
-        sidecar = Sidecar(mesh.sockets[daemon], self.log("sidecar"))
+    def sidecar(self, mesh, daemon=0, programs=PROGRAMS):
+        sidecar = Sidecar(mesh.sockets[daemon], self.log("sidecar"), programs)
         self.stack.callback(lambda: sidecar.process.end())
         self.tokens.add(sidecar.token_file.read_text().strip())
         return sidecar
@@ -93,6 +94,11 @@ class World:
         relay = self.stack.enter_context(Relay(sidecar.port, tls))
         self.stack.callback(relay.shutdown)
         relay.token_file = sidecar.token_file
+        return relay
+
+    def call_relay(self, sidecar: Sidecar) -> CallRelay:
+        relay = self.stack.enter_context(CallRelay(sidecar))
+        self.stack.callback(relay.shutdown)
         return relay
 
     def tls(self):

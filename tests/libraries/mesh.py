@@ -11,11 +11,13 @@ import subprocess
 import threading
 import time
 from pathlib import Path
+from typing import Any
 
 PROGRAMS = Path(os.environ["OVERLAY_PROGRAMS"])
 # It only ends a test that hangs.
 DEADLINE = 60
 PACK = {"Content-Type": "application/vnd.rustyonions.overlay.pack+json"}
+WHOLE_PACKS = {"Overlay-Packs": "whole"}
 
 
 def until(condition):
@@ -113,12 +115,12 @@ class Mesh:
 class Sidecar:
     """A sidecar of one daemon. It keeps its address when it starts again."""
 
-    def __init__(self, daemon_socket, log):
+    def __init__(self, daemon_socket, log, programs=PROGRAMS):
         self.port = free_port()
         self.url = f"http://127.0.0.1:{self.port}"
         self.token_file = daemon_socket.with_name("token")
         listen = f"127.0.0.1:{self.port}"
-        self._command = [PROGRAMS / "overlay-daemon", "sidecar", "--listen", listen, "--socket", daemon_socket]
+        self._command = [programs / "overlay-daemon", "sidecar", "--listen", listen, "--socket", daemon_socket]
         self._log = log
         self.start()
 
@@ -151,10 +153,9 @@ class Sidecar:
     def publish(self, topic, data, headers=None):
         self.write("POST", f"/topics/{topic}", data, headers)
 
-    def witness(self, topic, token=None):
-        return Witness(
-            self.open("GET", f"/messages?topic={topic}&heartbeat=1s", None, {"Accept": "application/x-ndjson"}, token)
-        )
+    def witness(self, topic, token=None, headers=None):
+        headers = {"Accept": "application/x-ndjson"} | (headers or {})
+        return Witness(self.open("GET", f"/messages?topic={topic}&heartbeat=1s", None, headers, token))
 
 
 class Witness:
@@ -172,6 +173,10 @@ class Witness:
 
     def messages(self):
         return [event for event in self.events if "overlaytopic" in event]
+
+    def until_messages(self, count: int) -> list[dict[str, Any]]:
+        until(lambda: len(self.messages()) >= count)
+        return self.messages()
 
     def invalidated(self):
         """The keys of all invalidations."""

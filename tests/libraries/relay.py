@@ -18,6 +18,8 @@ class Exchange:
     line: str
     key: str | None
     body: bytes
+    # The header Overlay-Packs.
+    packs: str | None
     began: float = field(default_factory=time.monotonic)
     status: int | None = None
     retry_after: int = 0
@@ -109,9 +111,8 @@ class Handler(socketserver.StreamRequestHandler):
                 self.relay(line, http.client.parse_headers(self.rfile))
 
     def relay(self, line, headers):
-        exchange = Exchange(
-            line.decode(), headers["Idempotency-Key"], self.rfile.read(int(headers["Content-Length"] or 0))
-        )
+        body = self.rfile.read(int(headers["Content-Length"] or 0))
+        exchange = Exchange(line.decode(), headers["Idempotency-Key"], body, headers["Overlay-Packs"])
         self.server.exchanges.append(exchange)
         fault = self.server.faults.popleft() if self.server.faults else None
         if len(exchange.body) > self.server.max_body:

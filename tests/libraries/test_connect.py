@@ -162,7 +162,7 @@ def test_a_closed_client_has_flushed_and_ended_everything(relayed, relay, bystan
     assert reading.result(DEADLINE) == []
     assert not any(app.call("is_current", what=what) for what in ["subscription", "watch", "cache"])
     assert "closed" in app.failure("publish", topic=name, data=1).detail
-    until(lambda: sum(len(message["data"]) for message in witness.messages()) == 3000)
+    assert [message["data"] for message in witness.until_messages(3000)] == list(range(3000))
     app.process.stdin.close()
     assert app.process.wait(DEADLINE) == 0
 

@@ -5,7 +5,7 @@ import json
 
 import pytest
 from app import COMMANDS, Failure
-from mesh import DEADLINE, until
+from mesh import DEADLINE, WHOLE_PACKS, until
 from relay import BUSY_KEEPING_ALIVE, REFUSED
 
 TRACE = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
@@ -72,7 +72,7 @@ def test_a_refused_retry_leaves_the_outcome_unknown(relayed, relay, name):
 def test_a_retry_at_a_new_sidecar_is_delivered_once(world, language, relayed, relay, sidecar, bystander, name):
     reader = world.app(language, bystander)
     reader.call("subscribe", topics=[name])
-    witness = bystander.witness(name)
+    witness = bystander.witness(name, headers=WHOLE_PACKS)
     relayed.call("open_publisher", topic=name, timeout=DEADLINE)
     loss = relay.lose_next_answer()
     relayed.call("enqueue", events=[1])
@@ -93,22 +93,23 @@ def test_a_burst_beyond_the_rate_limit_follows_retry_after(world, language, name
     mesh = world.mesh(limits={"requestsPerSecond": 4, "perPeerRequestsPerSecond": 4})
     sidecar = world.sidecar(mesh)
     witness = sidecar.witness(name)
-    relay = world.relay(sidecar)
+    relay = world.call_relay(sidecar)
     app = world.app(language, relay)
     calls = []
 
     def is_refused():
         while sum(not call.done() for call in calls) < 70:
             calls.append(app.start("publish", topic=name, data=len(calls), timeout=2 * DEADLINE))
-        return any(exchange.status == 429 for exchange in relay.exchanges)
+        return any(attempt.status == 429 for attempt in relay.attempts())
 
     until(is_refused)
     ids = [call.result(2 * DEADLINE) for call in calls]
 
     until(lambda: len(witness.messages()) >= len(ids))
     assert sorted(message["id"] for message in witness.messages()) == sorted(ids)
-    for refusal in [exchange for exchange in relay.exchanges if exchange.status == 429]:
-        retry = next(each for each in relay.exchanges if each.key == refusal.key and each.began > refusal.began)
+    attempts = relay.attempts()
+    for refusal in [attempt for attempt in attempts if attempt.status == 429]:
+        retry = next(each for each in attempts if each.key == refusal.key and each.began > refusal.began)
         assert retry.began - refusal.began > refusal.retry_after - 0.01 > 0
 
 

@@ -72,12 +72,11 @@ def test_ending_an_iterator_on_a_quiet_topic_closes_its_socket(app, name):
 def test_cancelled_calls_leave_no_sockets(app, sidecar, name):
     sockets = app.process.sockets()
     sidecar.process.freeze()
-    calls = [
-        app.start(op, **arguments)
-        for _ in range(10)
-        for op, arguments in [("publish", {"topic": name, "data": 1}), ("subscribe", {"topics": [name]})]
-    ]
-    until(lambda: app.process.sockets() == sockets + len(calls))
+    calls = []
+    # Each call waits for the one before to connect, so that they share no request.
+    for op, arguments in [("publish", {"topic": name, "data": 1}), ("subscribe", {"topics": [name]})] * 10:
+        calls.append(app.start(op, **arguments))
+        until(lambda: app.process.sockets() == sockets + len(calls))
     for call in calls:
         app.call("cancel", call=call.id)
         assert call.exception(DEADLINE)

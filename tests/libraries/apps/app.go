@@ -441,18 +441,38 @@ func runInTime(ctx context.Context, c command) (result any, err error) {
 	return run(ctx, c)
 }
 
+// readCommands returns the commands of the next line.
+func readCommands(input *json.Decoder) (commands []command, err error) {
+	var line json.RawMessage
+	if err := input.Decode(&line); err != nil {
+		return nil, err
+	}
+	if line[0] == '[' {
+		err = json.Unmarshal(line, &commands)
+		return commands, err
+	}
+	var c command
+	err = json.Unmarshal(line, &c)
+	return []command{c}, err
+}
+
 func main() {
 	for input := json.NewDecoder(os.Stdin); ; {
-		var c command
-		if input.Decode(&c) != nil {
+		commands, err := readCommands(input)
+		if err != nil {
 			return
 		}
-		ctx, cancel := context.WithCancel(context.WithValue(context.Background(), callerKey{}, c.ID))
-		cancels.Store(c.ID, cancel)
-		go func() {
-			members := outcome(runInTime(ctx, c))
-			members["id"] = c.ID
-			send(members)
-		}()
+		mayBegin := make(chan struct{})
+		for _, c := range commands {
+			ctx, cancel := context.WithCancel(context.WithValue(context.Background(), callerKey{}, c.ID))
+			cancels.Store(c.ID, cancel)
+			go func() {
+				<-mayBegin
+				members := outcome(runInTime(ctx, c))
+				members["id"] = c.ID
+				send(members)
+			}()
+		}
+		close(mayBegin)
 	}
 }

@@ -155,7 +155,7 @@ const commands = {
   is_current: ({ what }) => open[what].current,
   reason: ({ what = "subscription" }) => open[what].reason ?? null,
   wait_until_current: ({ what, timeout }) => open[what].waitUntilCurrent(limits(timeout)),
-  get: async ({ key, timeout }) => answer(await open.client.get(key, { timeout: ms(timeout) })),
+  get: async ({ key, timeout }) => answer(await open.client.get(key, limits(timeout))),
   set: ({ key, data, ttl, timeout }) => open.client.set(key, decode(data), { ttl: ms(ttl), timeout: ms(timeout) }),
   delete: ({ key, timeout }) => open.client.delete(key, { timeout: ms(timeout) }),
   list: async ({ keys, timeout }) => listing(await open.client.list(keys, { timeout: ms(timeout) })),
@@ -213,9 +213,10 @@ const commands = {
 };
 
 for await (const line of createInterface({ input: process.stdin })) {
-  const command = JSON.parse(line, withBigInts);
-  abortControllers.set(command.id, new AbortController());
-  outcome(() => caller.run(command.id, commands[command.op], command)).then((members) =>
-    send({ id: command.id, ...members }),
-  );
+  for (const command of [JSON.parse(line, withBigInts)].flat()) {
+    abortControllers.set(command.id, new AbortController());
+    outcome(() => caller.run(command.id, commands[command.op], command)).then((members) =>
+      send({ id: command.id, ...members }),
+    );
+  }
 }

@@ -31,10 +31,13 @@ def send(**members):
 
 
 def parse(line):
+    """Returns the commands of a line."""
+
     def convert(members):
         return Enum("Name", {"MEMBER": members["$enum"]}, type=str).MEMBER if "$enum" in members else members
 
-    return json.loads(line, object_hook=convert)
+    parsed = json.loads(line, object_hook=convert)
+    return parsed if isinstance(parsed, list) else [parsed]
 
 
 def options(command):

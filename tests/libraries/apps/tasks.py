@@ -217,8 +217,8 @@ async def run(app, command):
 async def main():
     app = App()
     while line := await asyncio.to_thread(sys.stdin.readline):
-        command = parse(line)
-        tasks[command["id"]] = asyncio.create_task(run(app, command))
+        for command in parse(line):
+            tasks[command["id"]] = asyncio.create_task(run(app, command))
 
 
 asyncio.run(main())

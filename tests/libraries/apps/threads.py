@@ -189,8 +189,9 @@ class App:
         database.finish(load, value if values is None else values, how)
 
 
-def run(app, command):
+def run(app, command, barrier):
     caller.set(command["id"])
+    barrier.wait()
     try:
         send(id=command["id"], result=getattr(app, command["op"])(**options(command)))
     except BaseException as error:
@@ -199,4 +200,7 @@ def run(app, command):
 
 app = App()
 for line in sys.stdin:
-    threading.Thread(target=run, args=[app, parse(line)], daemon=True).start()
+    commands = parse(line)
+    barrier = threading.Barrier(len(commands))
+    for command in commands:
+        threading.Thread(target=run, args=[app, command, barrier], daemon=True).start()

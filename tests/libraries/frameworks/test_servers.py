@@ -80,7 +80,7 @@ def test_uwsgi_forks_without_a_thread_of_the_library_whatever_the_application_ha
     until_all_workers(url, WORKERS)
     assert len(os.listdir(f"/proc/{server.pid}/task")) == 1
     until(lambda: len(witness.messages()) == 3)
-    assert [message["data"] for message in witness.messages()] == [["invalidated"], ["published"], "loaded"]
+    assert [message["data"] for message in witness.messages()] == [["invalidated"], "published", "loaded"]
 
 
 def test_uwsgi_serves_two_applications_with_an_interpreter_each(world, sidecar, name, price, flags):

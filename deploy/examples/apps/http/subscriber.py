@@ -20,7 +20,6 @@ from typing import Any
 from urllib.parse import urlencode, urlsplit
 
 TOPIC = os.environ.get("TOPIC", "news")
-PACK = "application/vnd.rustyonions.overlay.pack+json"
 # For how many seconds an event shows that the subscription is current. After as much silence, we connect again.
 TRUST_TIME = 5
 # Duplicates are recognised among so many messages.
@@ -99,8 +98,7 @@ class Subscriber:
     def _handle(self, kind: str, content: dict[str, Any]) -> None:
         """Later sidecars may send other kinds of events, which this skips."""
         if kind == "message" and self._remember(content):
-            for data in unpack(content):
-                print(content["overlaytopic"], data, flush=True)
+            print(content["overlaytopic"], content.get("data", content.get("data_base64")), flush=True)
         elif kind == "gap":
             print(f"gap: {content['data']['missed']} or more messages were lost", flush=True)
         elif kind == "position":
@@ -140,12 +138,6 @@ def read_events(response: http.client.HTTPResponse) -> Iterator[dict[str, str]]:
         elif event:
             yield event
             event = {}
-
-
-def unpack(message: dict[str, Any]) -> list[Any]:
-    """Returns the events of a pack, or else the message's data as the only one."""
-    data = message.get("data", message.get("data_base64"))
-    return data if message.get("datacontenttype") == PACK and isinstance(data, list) else [data]
 
 
 def report_state(subscriber: Subscriber) -> None:

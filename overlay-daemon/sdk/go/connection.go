@@ -1,6 +1,7 @@
 package overlay
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -109,13 +110,15 @@ func (c *connection) setState(state sidecarState) {
 	c.announce()
 }
 
-// push adds a line, and returns how many bytes are unread.
-func (c *connection) push(text []byte, stamp instant) int {
+// push adds one or more lines, and returns how many bytes are unread.
+func (c *connection) push(lines []byte, stamp instant) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.ending == nil {
-		c.lines = append(c.lines, line{text, stamp})
-		c.unreadBytes += len(text)
+		for text := range bytes.Lines(lines) {
+			c.lines = append(c.lines, line{text, stamp})
+		}
+		c.unreadBytes += len(lines)
 		c.isIdle = false
 		c.changed.Broadcast()
 	}
@@ -157,6 +160,7 @@ func (c *connection) read(ctx context.Context, event any) error {
 	return decodeJSON(text, event)
 }
 
+// take is like read, but returns the line itself. Nobody may modify it.
 func (c *connection) take(ctx context.Context) ([]byte, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -67,7 +67,7 @@ func (c *Client) download(ctx context.Context, large []entry, timeout time.Durat
 	for index := range large {
 		result := &downloadResult{}
 		results[large[index].Key] = result
-		reads.Go(func() { result.Answer, result.err = c.Get(ctx, large[index].Key) })
+		reads.Go(func() { result.Answer, result.err = get(ctx, c.sendAlone, large[index].Key) })
 	}
 	reads.Wait()
 	return results

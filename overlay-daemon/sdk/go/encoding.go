@@ -14,7 +14,9 @@ import (
 )
 
 const (
-	jsonType = "application/json"
+	jsonType   = "application/json"
+	textType   = "text/plain; charset=utf-8"
+	binaryType = "application/octet-stream"
 	// The content type of a JSON array whose items are separate events.
 	packType = "application/vnd.rustyonions.overlay.pack+json"
 	// The sidecar delivers JSON as Base64 if it has more than 63 levels, and a pack is one of them.
@@ -35,12 +37,12 @@ type content struct {
 func encode(data any) (content, error) {
 	switch data := data.(type) {
 	case []byte:
-		return content{"application/octet-stream", bytes.Clone(data)}, nil
+		return content{binaryType, bytes.Clone(data)}, nil
 	case string:
 		if !utf8.ValidString(data) {
 			return content{}, errors.New("overlay: text must be UTF-8")
 		}
-		return content{"text/plain; charset=utf-8", []byte(data)}, nil
+		return content{textType, []byte(data)}, nil
 	}
 	encoded, err := encodeJSON(data)
 	return content{jsonType, encoded}, err
@@ -109,19 +111,31 @@ type payload struct {
 var jsonTypes = regexp.MustCompile(`(?i)^[^;]*[/+]json\s*(;|$)`)
 
 func isJSON(contentType string) bool {
-	return contentType == jsonType || jsonTypes.MatchString(contentType)
+	// The library's own types need no regular expression.
+	switch contentType {
+	case jsonType:
+		return true
+	case textType, binaryType:
+		return false
+	}
+	return jsonTypes.MatchString(contentType)
 }
 
 func (p payload) bytes(contentType string) []byte {
 	if p.Base64 != nil {
 		return withoutMark(p.Base64, contentType)
 	}
-	var text string
-	isString := len(p.Data) > 0 && p.Data[0] == '"'
-	if isString && !isJSON(contentType) && decodeJSON(p.Data, &text) == nil {
-		return []byte(text)
+	if isString := len(p.Data) > 0 && p.Data[0] == '"'; !isString || isJSON(contentType) {
+		return p.Data
 	}
-	return p.Data
+	if inner := p.Data[1 : len(p.Data)-1]; bytes.IndexByte(inner, '\\') < 0 && utf8.Valid(inner) {
+		return inner
+	}
+	var text string
+	if decodeJSON(p.Data, &text) != nil {
+		return p.Data
+	}
+	return []byte(text)
 }
 
 // withoutMark removes the byte order mark from JSON, since [json.Unmarshal] would refuse it.

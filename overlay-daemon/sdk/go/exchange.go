@@ -256,15 +256,15 @@ func (e *exchange) list(names []string) []object {
 }
 
 func (e *exchange) get(key string) response {
-	header := http.Header{"Overlay-Current": {strconv.FormatBool(e.state.Current)}}
+	headers := responseHeaders{Current: strconv.FormatBool(e.state.Current)}
 	value := e.values[key]
 	if value == nil {
-		return response{status: http.StatusNotFound, header: header}
+		return response{status: http.StatusNotFound, headers: headers}
 	}
-	header.Set("Overlay-Version", value.version)
-	header.Set("Overlay-Expires", value.expires)
-	header.Set("Content-Type", value.contentType)
-	return response{http.StatusOK, header, bytes.Clone(value.bytes)}
+	headers.Version = value.version
+	headers.Expires = value.expires
+	headers.ContentType = value.contentType
+	return response{http.StatusOK, headers, bytes.Clone(value.bytes)}
 }
 
 func (e *exchange) set(key string, body content, ttl string) (response, []*connection) {

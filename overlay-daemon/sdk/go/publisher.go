@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -50,47 +51,55 @@ func (c *Client) Publish(ctx context.Context, topic string, data any, options ..
 	if err != nil {
 		return "", err
 	}
-	id, failure := c.publish(ctx, topic, body, apply(publishOptions{}, options))
+	id, failure := c.publish(ctx, c.sendQueued, topic, body, apply(publishOptions{}, options))
 	return id, failure.orNil()
 }
 
-func (c *Client) publish(ctx context.Context, topic string, body content, o publishOptions) (string, *Error) {
+func (c *Client) publish(ctx context.Context, send sendFunc, topic string, body content, o publishOptions) (string, *Error) {
 	if err := checkUnit("WithTimeout", o.timeout); err != nil {
 		return "", &Error{Detail: err.Error()}
+	}
+	header, failure := o.header()
+	if failure != nil {
+		return "", failure
+	}
+	r := request{method: http.MethodPost, path: topicPath(topic), header: header, content: body}
+	accepted, failure := c.write(ctx, send, r, cmp.Or(o.timeout, defaultTimeout))
+	return accepted.ID, failure
+}
+
+// header returns nil if the options need none.
+func (o publishOptions) header() (http.Header, *Error) {
+	if o.sender == "" && o.traceparent == "" {
+		return nil, nil
 	}
 	header := http.Header{}
 	for name, value := range map[string]string{"Overlay-Sender": o.sender, "Traceparent": o.traceparent} {
 		if strings.ContainsFunc(value, unicode.IsControl) {
-			return "", &Error{Detail: name + " must not have control characters"}
+			return nil, &Error{Detail: name + " must not have control characters"}
 		}
 		if value != "" {
 			header.Set(name, value)
 		}
 	}
-	ctx, cancel := c.bound(ctx, cmp.Or(o.timeout, defaultTimeout))
-	defer cancel()
-	var accepted receipt
-	failure := c.sendForJSON(ctx, request{method: http.MethodPost, path: topicPath(topic), header: header, content: body}, &accepted)
-	return accepted.ID, failure
+	return header, nil
 }
 
 func topicPath(topic string) string { return "/topics/" + url.PathEscape(topic) }
 
 // A Receipt has the result of one event of a [Publisher].
 type Receipt struct {
-	done    chan struct{}
+	done    wakeup
 	id      string
 	failure *Error
 }
 
 // Wait returns the event's id once the mesh has accepted it. If ctx ends first, the event may still be published.
 func (r *Receipt) Wait(ctx context.Context) (string, error) {
-	select {
-	case <-r.done:
-		return r.id, r.failure.orNil()
-	case <-ctx.Done():
-		return "", &Error{Detail: ctx.Err().Error(), MaybeAccepted: true, cause: ctx.Err()}
+	if err := r.done.wait(ctx, nil); err != nil {
+		return "", &Error{Detail: err.Error(), MaybeAccepted: true, cause: err}
 	}
+	return r.id, r.failure.orNil()
 }
 
 type queuedEvent struct {
@@ -124,7 +133,7 @@ func (c *Client) Publisher(topic string, options ...PublishOption) *Publisher {
 // Publish queues a []byte, or anything else as JSON. It blocks only while the queue is full, and until ctx ends. You need
 // not wait for the receipt: failures are also logged, and [Publisher.Close] reports them.
 func (p *Publisher) Publish(ctx context.Context, data any) (*Receipt, error) {
-	event := queuedEvent{content{contentType: packType}, &Receipt{done: make(chan struct{})}}
+	event := queuedEvent{content{contentType: packType}, &Receipt{done: newWakeup()}}
 	var err error
 	if _, isBinary := data.([]byte); isBinary {
 		event.content, err = encode(data)
@@ -189,23 +198,36 @@ func (p *Publisher) run() {
 		if isPack {
 			body = pack(batch)
 		}
-		id, failure := p.client.publish(context.Background(), p.topic, body, p.options)
+		id, failure := p.client.publish(context.Background(), p.client.sendAlone, p.topic, body, p.options)
 		if failure != nil {
 			p.fail(batch, failure)
 			continue
 		}
+		expected := p.length() + len(batch)
+		var sleepers sync.WaitGroup
 		for index, event := range batch {
 			event.receipt.id = id
 			if isPack {
 				event.receipt.id += "." + strconv.Itoa(index)
 			}
-			close(event.receipt.done)
+			event.receipt.done.fire(&sleepers)
 		}
+		letCallersReturn(&sleepers, expected, p.length)
 	}
 }
 
+func (p *Publisher) length() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.queue)
+}
+
 func pack(batch []queuedEvent) content {
-	array := []byte{'['}
+	size := 1
+	for _, event := range batch {
+		size += len(event.bytes) + 1
+	}
+	array := append(make([]byte, 0, size), '[')
 	for _, event := range batch {
 		array = append(append(array, event.bytes...), ',')
 	}
@@ -217,18 +239,19 @@ func (p *Publisher) nextBatch() []queuedEvent {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	defer p.changed.Broadcast()
-	var batch []queuedEvent
+	count := 0
 	size := 0
 	for _, event := range p.queue {
 		size += len(event.bytes) + 1
-		if len(batch) > 0 && (size > packBytes || event.contentType != packType || batch[0].contentType != packType) {
+		if count > 0 && (size > packBytes || event.contentType != packType || p.queue[0].contentType != packType) {
 			break
 		}
-		batch = append(batch, event)
+		count++
 		p.bytes -= len(event.bytes)
 	}
-	clear(p.queue[:len(batch)])
-	p.queue = p.queue[len(batch):]
+	batch := slices.Clone(p.queue[:count])
+	clear(p.queue[:count])
+	p.queue = p.queue[count:]
 	if len(batch) == 0 {
 		p.isSending = false
 		p.client.setBusy(p, p.unreported != nil)
@@ -256,6 +279,6 @@ func (p *Publisher) fail(batch []queuedEvent, failure *Error) {
 func reject(events []queuedEvent, failure *Error) {
 	for _, event := range events {
 		event.receipt.failure = failure
-		close(event.receipt.done)
+		event.receipt.done.fire(nil)
 	}
 }

@@ -70,9 +70,10 @@ func receive(c *connection, answer httpResponse, hangUp func()) {
 	defer timer.Stop()
 	lines := bufio.NewScanner(timedReader{answer.Body, timer})
 	lines.Buffer(make([]byte, 32<<10), maxLineBytes)
+	lines.Split(scanCompleteLines)
 	sleptBefore := slept()
 	for lines.Scan() {
-		// The timer counts no sleep. This line would renew the deadline before its doubt is handled.
+		// The timer counts no sleep. These lines would renew the deadline before their doubt is handled.
 		if slept()-sleptBefore >= silence {
 			c.end(errors.New("the machine has slept"))
 			return
@@ -81,6 +82,16 @@ func receive(c *connection, answer httpResponse, hangUp func()) {
 		c.waitForRoom(maxReadAhead)
 	}
 	c.end(cmp.Or(lines.Err(), errors.New("the sidecar has ended the response")))
+}
+
+// scanCompleteLines is like [bufio.ScanLines], but returns all lines that have arrived as one token.
+func scanCompleteLines(data []byte, isAtEnd bool) (advance int, lines []byte, err error) {
+	// Searching forwards is much faster, which counts while a long line arrives.
+	if bytes.IndexByte(data, '\n') < 0 {
+		return bufio.ScanLines(data, isAtEnd)
+	}
+	end := bytes.LastIndexByte(data, '\n') + 1
+	return end, data[:end], nil
 }
 
 // A timedReader runs its timer only while it waits for bytes.

@@ -23,6 +23,12 @@ import (
 // The limit for a TCP handshake, and for one of TLS. Either goes on after its request has ended.
 const handshakeTimeout = 10 * time.Second
 
+// The pool keeps as many connections as were in use at once, up to this number.
+const maxIdleConnections = 1024
+
+// A sidecar without the route for shared requests gets single calls for so long.
+const singlyPeriod = time.Minute
+
 const (
 	// A subscription with a longer path is sent as a form. Proxies often take only 8 KiB of URL and headers.
 	longPath = 4 << 10
@@ -39,15 +45,32 @@ type sidecar struct {
 	// A function, so that printing the client shows no token.
 	readToken func() (string, error)
 	pool      *http.Transport
+	// Reads have their own queue, so that they stay quick while writes hang.
+	reads, writes callQueue
+	// No request is shared before this instant.
+	singlyUntil atomic.Int64
 }
 
-// An httpResponse is the answer to one attempt.
+// An attempt is the result of sending a request once, alone or as a call of a shared request.
+type attempt struct {
+	// Its status is 0 without an answer. Its content is empty for a stream.
+	response
+	// It is set for a successful request with a streamed body.
+	stream httpResponse
+	token  string
+	// Why there is no answer.
+	err error
+	// Whether the sidecar may have got the request without answering it.
+	mayHaveArrived bool
+}
+
+func (a *attempt) wasMade() bool { return a.status != 0 || a.err != nil }
+
+// An httpResponse is a response whose body is yet to be read.
 type httpResponse struct {
 	*http.Response
-	// It is empty for a stream, which is read from Body.
-	content []byte
-	socket  net.Conn
-	sentAt  instant
+	socket net.Conn
+	sentAt instant
 }
 
 func newSidecar(client *Client, url string, readToken func() (string, error)) *sidecar {
@@ -56,32 +79,66 @@ func newSidecar(client *Client, url string, readToken func() (string, error)) *s
 		DialContext:           dial,
 		TLSHandshakeTimeout:   handshakeTimeout,
 		ResponseHeaderTimeout: defaultTimeout,
-		MaxIdleConnsPerHost:   16,
+		MaxIdleConnsPerHost:   maxIdleConnections,
 		DisableCompression:    true,
 		ReadBufferSize:        32 << 10,
+		WriteBufferSize:       32 << 10,
 	}
-	return &sidecar{client: client, url: url, readToken: readToken, pool: pool}
+	s := &sidecar{client: client, url: url, readToken: readToken, pool: pool}
+	s.reads.sidecar = s
+	s.writes.sidecar = s
+	return s
 }
 
 func (s *sidecar) send(ctx context.Context, r request) (response, *Error) {
-	answer, failure := s.repeat(ctx, ctx, r, wholeBody)
-	if failure != nil {
-		return response{}, failure
+	answer, failure := s.repeat(ctx, ctx, withIdempotencyKey(r), wholeBody, queueOutcome{})
+	return answer.response, failure
+}
+
+// sendQueued is like send, but the first attempt goes through a queue. The timeout applies unless ctx has a deadline.
+func (s *sidecar) sendQueued(ctx context.Context, r request, timeout time.Duration) (response, *Error) {
+	began := time.Now()
+	r = withIdempotencyKey(r)
+	queue := &s.writes
+	if r.method == http.MethodGet {
+		queue = &s.reads
 	}
-	return response{answer.StatusCode, answer.Header, answer.content}, nil
+	queued := queue.submit(ctx, r, timeout)
+	if queued.isAnswer() {
+		return queued.response, nil
+	}
+
+	// The call may end before it has made an attempt.
+	defer queued.turn.end()
+	ctx, cancel := s.client.bound(ctx, timeout-time.Since(began))
+	defer cancel()
+	answer, failure := s.repeat(ctx, ctx, r, wholeBody, queued)
+	return answer.response, failure
+}
+
+func (s *sidecar) sharesAt(at instant) bool { return at >= instant(s.singlyUntil.Load()) }
+
+// sendSingly makes all calls bypass the queues for a while.
+func (s *sidecar) sendSingly() { s.singlyUntil.Store(int64(now() + singlyPeriod)) }
+
+func withIdempotencyKey(r request) request {
+	if r.method != http.MethodGet {
+		r.idempotencyKey = rand.Text()
+	}
+	return r
 }
 
 func (s *sidecar) connect(ctx, lifetime context.Context, r request) (*connection, *Error) {
 	open, hangUp := context.WithCancel(lifetime)
 	defer context.AfterFunc(ctx, hangUp)()
-	answer, failure := s.repeat(ctx, open, r, streamedBody)
+	answer, failure := s.repeat(ctx, open, r, streamedBody, queueOutcome{})
 	if failure != nil {
 		hangUp()
 		return nil, failure
 	}
-	c := newConnection(lifetime, answer.Header, answer.sentAt)
+	c := newConnection(lifetime, answer.stream.Header, answer.stream.sentAt)
 	context.AfterFunc(c.ctx, hangUp)
-	go receive(c, answer, hangUp)
+	go receive(c, answer.stream, hangUp)
 	return c, nil
 }
 
@@ -109,62 +166,43 @@ func withinLimits(r request) (request, *Error) {
 	return r, nil
 }
 
-// repeat makes attempts until ctx ends. The body of a stream lasts as long as lifetime.
-func (s *sidecar) repeat(ctx, lifetime context.Context, r request, mode bodyMode) (httpResponse, *Error) {
+// repeat makes attempts until ctx ends, and goes on from where a queue has left the call. The body of a stream lasts as
+// long as lifetime.
+func (s *sidecar) repeat(ctx, lifetime context.Context, r request, mode bodyMode, queued queueOutcome) (attempt, *Error) {
 	isWrite := r.method != http.MethodGet
 	r, refusal := withinLimits(r)
 	if refusal != nil {
-		return httpResponse{}, refusal
+		return attempt{}, refusal
 	}
-	header := http.Header{}
-	maps.Copy(header, r.header)
-	if isWrite {
-		header.Set("Idempotency-Key", rand.Text())
-	}
-	if r.content.contentType != "" {
-		header.Set("Content-Type", r.content.contentType)
-	}
-	r.header = header
 
-	failure := &Error{}
-	for ctx.Err() == nil && s.client.ctx.Err() == nil {
-		var connections atomic.Int32
-		trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connections.Add(1) }}
-		var answer httpResponse
-		token, err := s.readToken()
-		if err == nil {
-			answer, err = s.attempt(httptrace.WithClientTrace(lifetime, trace), r, token, mode)
-			if err != nil {
-				err = fmt.Errorf("no answer from the sidecar at %s: %w", s.url, err)
-			}
+	failure := &Error{MaybeAccepted: isWrite && queued.mayHaveArrived}
+	for last := queued.attempt; last.wasMade() || (ctx.Err() == nil && s.client.ctx.Err() == nil); last = (attempt{}) {
+		if !last.wasMade() {
+			last = s.attempt(lifetime, r, mode)
+			queued.turn.end()
 		}
-		// If a reused connection breaks, the transport repeats the request by itself, and reports only the last outcome.
-		unanswered := connections.Load()
-		if err == nil {
-			unanswered--
-		}
-		failure.MaybeAccepted = failure.MaybeAccepted || (isWrite && unanswered > 0)
+		failure.MaybeAccepted = failure.MaybeAccepted || (isWrite && last.mayHaveArrived)
 		wait := retryPause
 		switch {
-		case err != nil:
+		case last.err != nil:
 			// If the deadline has cut this attempt short, an earlier answer explains more.
 			if failure.Status == 0 || ctx.Err() == nil {
 				failure.Status = 0
-				failure.Detail = err.Error()
+				failure.Detail = last.err.Error()
 			}
-		case answer.isAnswer():
-			return answer, nil
+		case last.isAnswer():
+			return last, nil
 		default:
-			failure.handleProblem(answer, isWrite)
-			if seconds, err := strconv.ParseUint(answer.Header.Get("Retry-After"), 10, 31); err == nil {
+			failure.handleProblem(last.response, isWrite)
+			if seconds, err := strconv.ParseUint(last.headers.RetryAfter, 10, 31); err == nil {
 				wait = max(time.Duration(seconds)*time.Second, retryPause)
-			} else if next, _ := s.readToken(); failure.Status != http.StatusUnauthorized || next == token {
-				return httpResponse{}, failure
+			} else if next, _ := s.readToken(); failure.Status != http.StatusUnauthorized || next == last.token {
+				return attempt{}, failure
 			}
 		}
 		if deadline, hasDeadline := ctx.Deadline(); hasDeadline && time.Until(deadline) <= wait {
 			failure.cause = context.DeadlineExceeded
-			return httpResponse{}, failure
+			return attempt{}, failure
 		}
 		if ctx.Err() == nil {
 			s.client.warn("trying again: " + failure.Detail)
@@ -180,34 +218,80 @@ func (s *sidecar) repeat(ctx, lifetime context.Context, r request, mode bodyMode
 	} else if failure.Detail == "" {
 		failure.Detail = ctx.Err().Error()
 	}
-	return httpResponse{}, failure
+	return attempt{}, failure
 }
 
-func (s *sidecar) attempt(ctx context.Context, r request, token string, mode bodyMode) (httpResponse, error) {
-	answer := httpResponse{sentAt: now()}
-	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(got httptrace.GotConnInfo) { answer.socket = got.Conn }})
-	outgoing, err := http.NewRequestWithContext(ctx, r.method, s.url+r.path, bytes.NewReader(r.content.bytes))
+// attempt sends a request once.
+func (s *sidecar) attempt(ctx context.Context, r request, mode bodyMode) attempt {
+	token, err := s.readToken()
 	if err != nil {
-		return httpResponse{}, err
+		return attempt{err: err}
 	}
-	outgoing.Header = r.header.Clone()
-	outgoing.Header.Set("Authorization", "Bearer "+token)
-	incoming, err := s.pool.RoundTrip(outgoing)
+	var connections atomic.Int32
+	stream := httpResponse{sentAt: now()}
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(got httptrace.GotConnInfo) {
+		connections.Add(1)
+		stream.socket = got.Conn
+	}})
+	incoming, err := s.roundTrip(ctx, r, token)
 	if err != nil {
-		return httpResponse{}, err
+		return attempt{err: s.noAnswer(err), mayHaveArrived: connections.Load() > 0}
 	}
 	s.client.warn(incoming.Header.Values("Overlay-Warning")...)
-	answer.Response = incoming
-	if mode == streamedBody && answer.isAnswer() {
-		return answer, nil
+	// If a reused connection breaks, the transport repeats the request by itself, and reports only the last outcome.
+	result := attempt{token: token, mayHaveArrived: connections.Load() > 1}
+	result.status = incoming.StatusCode
+	result.headers = headersOf(incoming.Header)
+	if mode == streamedBody && result.isAnswer() {
+		stream.Response = incoming
+		result.stream = stream
+		return result
 	}
+
 	defer incoming.Body.Close()
-	if r.readBody != nil && answer.isAnswer() {
-		answer.content, err = r.readBody(incoming.Body)
+	if r.readBody != nil && result.isAnswer() {
+		result.content, err = r.readBody(incoming.Body)
 	} else {
-		answer.content, err = readBody(incoming)
+		result.content, err = readBody(incoming)
 	}
-	return answer, err
+	if err != nil {
+		return attempt{err: s.noAnswer(err), mayHaveArrived: true}
+	}
+	return result
+}
+
+func (s *sidecar) roundTrip(ctx context.Context, r request, token string) (*http.Response, error) {
+	outgoing, err := http.NewRequestWithContext(ctx, r.method, s.url+r.path, bytes.NewReader(r.content.bytes))
+	if err != nil {
+		return nil, err
+	}
+	maps.Copy(outgoing.Header, r.header)
+	outgoing.Header.Set("Authorization", "Bearer "+token)
+	if r.idempotencyKey != "" {
+		outgoing.Header.Set("Idempotency-Key", r.idempotencyKey)
+	}
+	if r.content.contentType != "" {
+		outgoing.Header.Set("Content-Type", r.content.contentType)
+	}
+	// The transport can't repeat a request whose body it can't get again.
+	if r.content.contentType == callsType {
+		outgoing.GetBody = nil
+	}
+	return s.pool.RoundTrip(outgoing)
+}
+
+func (s *sidecar) noAnswer(cause error) error {
+	return fmt.Errorf("no answer from the sidecar at %s: %w", s.url, cause)
+}
+
+func headersOf(header http.Header) responseHeaders {
+	return responseHeaders{
+		ContentType: header.Get("Content-Type"),
+		RetryAfter:  header.Get("Retry-After"),
+		Current:     header.Get("Overlay-Current"),
+		Version:     header.Get("Overlay-Version"),
+		Expires:     header.Get("Overlay-Expires"),
+	}
 }
 
 func readBody(incoming *http.Response) ([]byte, error) {
@@ -219,20 +303,20 @@ func readBody(incoming *http.Response) ([]byte, error) {
 	return body.Bytes(), err
 }
 
-func (e *Error) handleProblem(answer httpResponse, isWrite bool) {
+func (e *Error) handleProblem(answer response, isWrite bool) {
 	var problem struct{ Detail string }
 	// Something between here and the sidecar may answer without JSON.
 	_ = json.Unmarshal(answer.content, &problem)
-	e.Status = answer.StatusCode
+	e.Status = answer.status
 	e.Detail = cmp.Or(problem.Detail, http.StatusText(e.Status))
-	if isWrite && e.Status >= 500 && e.Status != http.StatusServiceUnavailable {
+	if isWrite && leavesOutcomeOpen(e.Status) {
 		e.MaybeAccepted = true
 	}
 }
 
-// isAnswer tells an answer from an error. Only the 404 of an absent key has the header, and any other has a wrong path.
-func (r httpResponse) isAnswer() bool {
-	return r.StatusCode < 300 || (r.StatusCode == http.StatusNotFound && r.Header.Get("Overlay-Current") != "")
+// leavesOutcomeOpen reports whether a write that has failed with this status may have been accepted.
+func leavesOutcomeOpen(status int) bool {
+	return status >= 500 && status != http.StatusServiceUnavailable
 }
 
 func readToken(token, file string) (string, error) {

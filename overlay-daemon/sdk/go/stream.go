@@ -131,10 +131,15 @@ func (s *stream) disconnect() {
 // connect tries until ctx ends. The connection outlasts ctx.
 func (s *stream) connect(ctx context.Context, path string, query url.Values) error {
 	s.disconnect()
+	header := http.Header{"Accept": {"application/x-ndjson"}}
+	if path == "/messages" {
+		// Unpacking here costs far less than a line for each event.
+		header.Set("Overlay-Packs", "whole")
+	}
 	c, failure := s.client.transport.connect(ctx, s.ctx, request{
 		method:   http.MethodGet,
 		path:     path + "?" + query.Encode() + "&heartbeat=1s",
-		header:   http.Header{"Accept": {"application/x-ndjson"}},
+		header:   header,
 		onRetry:  func(failure Error) { s.setFailure(&failure) },
 		isPrompt: s.isPrompt,
 	})

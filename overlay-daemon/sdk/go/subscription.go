@@ -2,24 +2,14 @@ package overlay
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/binary"
 	"encoding/json"
-	"errors"
 	"iter"
 	"net/http"
 	"net/url"
 	"slices"
-	"strconv"
+	"strings"
 	"sync/atomic"
 	"time"
-)
-
-const (
-	gapType      = "io.rustyonions.overlay.gap"
-	positionType = "io.rustyonions.overlay.position"
-	// Repeats are recognised among so many messages.
-	maxSeen = 10_000
 )
 
 // An Event is a [Message] or a [Gap].
@@ -47,68 +37,6 @@ type Gap struct {
 func (Message) isEvent() {}
 func (Gap) isEvent()     {}
 
-// A cloudEvent is a line of the sidecar's response.
-type cloudEvent struct {
-	payload
-	Type            string `json:"type"`
-	Source          string `json:"source"`
-	ID              string `json:"id"`
-	Subject         string `json:"subject"`
-	DataContentType string `json:"datacontenttype"`
-	OverlayTopic    string `json:"overlaytopic"`
-	OverlayPosition string `json:"overlayposition"`
-	// A publisher's own CloudEvent may have any type of value in these.
-	OverlaySender any `json:"overlaysender"`
-	Traceparent   any `json:"traceparent"`
-}
-
-// packed returns the events of a pack, or false for any other message.
-func (e *cloudEvent) packed() (items []json.RawMessage, isPack bool) {
-	isPack = e.DataContentType == packType && decodeJSON(e.Data, &items) == nil && items != nil
-	return items, isPack
-}
-
-func (e *cloudEvent) unpack() []Event {
-	message := Message{Topic: e.OverlayTopic, ID: e.ID, ContentType: e.DataContentType}
-	message.Sender, _ = e.OverlaySender.(string)
-	message.Traceparent, _ = e.Traceparent.(string)
-	items, isPack := e.packed()
-	if isPack || (message.ContentType == "" && e.Data != nil) {
-		message.ContentType = jsonType
-	}
-	if !isPack {
-		message.Data = e.bytes(message.ContentType)
-		return []Event{message}
-	}
-	events := make([]Event, len(items))
-	for index, item := range items {
-		message.ID = e.ID + "." + strconv.Itoa(index)
-		message.Data = item
-		events[index] = message
-	}
-	return events
-}
-
-// isIsolated reports whether an event that is no message says that the daemon reaches no peer.
-func (e *cloudEvent) isIsolated() bool {
-	var data struct{ Reason string }
-	return e.Type == positionType && json.Unmarshal(e.Data, &data) == nil && data.Reason == "isolated"
-}
-
-// handleNotice handles an event that is no message. Later sidecars may send other types.
-func (e *cloudEvent) handleNotice(c *connection) error {
-	var data sidecarState
-	err := json.Unmarshal(e.Data, &data)
-	switch e.Type {
-	case positionType:
-		c.setState(data)
-		return err
-	case "io.rustyonions.overlay.error":
-		return errors.New(data.Detail)
-	}
-	return nil
-}
-
 // A SubscribeOption says where a subscription begins. Without one, it begins now.
 type SubscribeOption func(*subscribeOptions)
 
@@ -131,12 +59,13 @@ type Subscription struct {
 	stream   *stream
 	query    url.Values
 	position atomic.Pointer[string]
-	seen     map[[sha256.Size]byte]bool
-	// The keys of seen, oldest first.
-	seenOrder [][sha256.Size]byte
-	// What is left of the last line, and the position after it.
-	pending         []Event
-	pendingPosition string
+	seen     seenSet
+	// The last line, and what its events have in common.
+	line     borrowedEvent
+	template Message
+	// The events of that line, and how many of them the application has had.
+	events []Event
+	taken  int
 }
 
 // Subscribe subscribes to topics and prefixes, and returns once the sidecar has accepted that. The subscription outlasts ctx.
@@ -150,7 +79,7 @@ func (c *Client) Subscribe(ctx context.Context, topics []string, options ...Subs
 		}
 		query.Set("since", milliseconds(*o.since))
 	}
-	s := &Subscription{stream: newStream(c, topics...), query: query, seen: map[[sha256.Size]byte]bool{}}
+	s := &Subscription{stream: newStream(c, topics...), query: query, seen: newSeenSet()}
 	s.setPosition(o.after)
 	ctx, cancel := c.bound(ctx, defaultTimeout)
 	defer cancel()
@@ -169,7 +98,7 @@ func (s *Subscription) Current() bool { return s.stream.current() }
 func (s *Subscription) Reason() string { return s.stream.reason() }
 
 // Position is where [After] resumes behind the events that you have had. Within a pack, it is before that pack.
-func (s *Subscription) Position() string { return *s.position.Load() }
+func (s *Subscription) Position() string { return strings.Clone(*s.position.Load()) }
 
 // Close ends the subscription, and any loop over its events.
 func (s *Subscription) Close() { s.stream.close() }
@@ -191,7 +120,7 @@ func (s *Subscription) Events(ctx context.Context) iter.Seq2[Event, error] {
 		}
 		for {
 			err := ctx.Err()
-			if err == nil && len(s.pending) == 0 {
+			if err == nil && len(s.events) == 0 {
 				err = s.advance(ctx)
 			}
 			switch {
@@ -200,7 +129,7 @@ func (s *Subscription) Events(ctx context.Context) iter.Seq2[Event, error] {
 			case err != nil:
 				yield(nil, err)
 				return
-			case len(s.pending) > 0 && !yield(s.take(), nil):
+			case len(s.events) > 0 && !yield(s.take(), nil):
 				return
 			}
 		}
@@ -243,58 +172,45 @@ func (s *Subscription) advance(ctx context.Context) error {
 }
 
 func (s *Subscription) handleNext(ctx context.Context, c *connection) error {
-	var event cloudEvent
-	if err := c.read(ctx, &event); err != nil {
+	text, err := c.take(ctx)
+	if err != nil {
+		return err
+	}
+	event := &s.line
+	if err := event.decode(text); err != nil {
 		return err
 	}
 	switch {
 	case event.OverlayTopic != "":
-		if s.remember(&event) {
-			s.pending = event.unpack()
+		if s.seen.add(identity{event.OverlayTopic, event.Source, event.ID}) {
+			event.describe(&s.template)
+			s.events = event.appendEvents(s.events, s.template)
 		}
 	case event.Type == gapType:
-		gap := Gap{Topic: event.Subject}
+		gap := Gap{Topic: strings.Clone(event.Subject)}
 		if err := json.Unmarshal(event.Data, &gap); err != nil {
 			return err
 		}
-		s.pending = []Event{gap}
+		s.events = append(s.events, gap)
 	default:
 		if err := event.handleNotice(c); err != nil {
 			return err
 		}
 	}
-	s.pendingPosition = event.OverlayPosition
-	if len(s.pending) == 0 {
-		s.setPosition(s.pendingPosition)
+	if len(s.events) == 0 {
+		s.setPosition(event.OverlayPosition)
 	}
 	return nil
 }
 
-// remember reports whether the message is new.
-func (s *Subscription) remember(event *cloudEvent) bool {
-	identity := make([]byte, 0, 256)
-	for _, part := range []string{event.OverlayTopic, event.Source, event.ID} {
-		identity = binary.AppendUvarint(identity, uint64(len(part)))
-		identity = append(identity, part...)
-	}
-	key := sha256.Sum256(identity)
-	if s.seen[key] {
-		return false
-	}
-	s.seen[key] = true
-	s.seenOrder = append(s.seenOrder, key)
-	if len(s.seenOrder) > maxSeen {
-		delete(s.seen, s.seenOrder[0])
-		s.seenOrder = s.seenOrder[1:]
-	}
-	return true
-}
-
 func (s *Subscription) take() Event {
-	event := s.pending[0]
-	s.pending = s.pending[1:]
-	if len(s.pending) == 0 {
-		s.setPosition(s.pendingPosition)
+	event := s.events[s.taken]
+	s.events[s.taken] = nil
+	s.taken++
+	if s.taken == len(s.events) {
+		s.events = s.events[:0]
+		s.taken = 0
+		s.setPosition(s.line.OverlayPosition)
 	}
 	return event
 }

@@ -30,6 +30,8 @@ type request struct {
 	method, path string
 	header       http.Header
 	content      content
+	// All attempts of a write have the same key. The transport over HTTP sets it.
+	idempotencyKey string
 	// If it is set, it gets each failure after which the request is repeated.
 	onRetry func(Error)
 	// If it is set, it reads the body of each successful answer over HTTP, and returns the response's content.
@@ -40,8 +42,40 @@ type request struct {
 
 type response struct {
 	status  int
-	header  http.Header
+	headers responseHeaders
 	content []byte
+}
+
+// responseHeaders has the headers that calls look at, under their names in a frame.
+type responseHeaders struct {
+	ContentType string `json:"content-type"`
+	RetryAfter  string `json:"retry-after"`
+	Current     string `json:"overlay-current"`
+	Version     string `json:"overlay-version"`
+	Expires     string `json:"overlay-expires"`
+}
+
+// isAnswer tells an answer from an error. Only the 404 of an absent key has the header, and any other has a wrong path.
+func (r response) isAnswer() bool {
+	return (r.status > 0 && r.status < 300) || (r.status == http.StatusNotFound && r.headers.Current != "")
+}
+
+// A sendFunc is [Client.sendAlone] or [Client.sendQueued]. Its timeout applies unless ctx has a deadline.
+type sendFunc func(ctx context.Context, r request, timeout time.Duration) (response, *Error)
+
+// sendAlone gives each attempt a request of its own.
+func (c *Client) sendAlone(ctx context.Context, r request, timeout time.Duration) (response, *Error) {
+	ctx, cancel := c.bound(ctx, timeout)
+	defer cancel()
+	return c.transport.send(ctx, r)
+}
+
+// sendQueued lets the first attempt share a request with other calls.
+func (c *Client) sendQueued(ctx context.Context, r request, timeout time.Duration) (response, *Error) {
+	if s, isSidecar := c.transport.(*sidecar); isSidecar {
+		return s.sendQueued(ctx, r, timeout)
+	}
+	return c.sendAlone(ctx, r, timeout)
 }
 
 // bound returns a context that also ends with the client, and after the timeout unless it has a deadline.
@@ -61,6 +95,21 @@ func (c *Client) sendForJSON(ctx context.Context, r request, body answerBody) *E
 	if failure != nil {
 		return failure
 	}
+	return c.decodeAnswer(r, answer, body)
+}
+
+// write sends a message or value, and returns the receipt.
+func (c *Client) write(ctx context.Context, send sendFunc, r request, timeout time.Duration) (receipt, *Error) {
+	answer, failure := send(ctx, r, timeout)
+	if failure != nil {
+		return receipt{}, failure
+	}
+	var written receipt
+	failure = c.decodeAnswer(r, answer, &written)
+	return written, failure
+}
+
+func (c *Client) decodeAnswer(r request, answer response, body answerBody) *Error {
 	if err := decodeJSON(answer.content, body); err != nil {
 		return &Error{Detail: "the answer is not a sidecar's", MaybeAccepted: r.method != http.MethodGet, cause: err}
 	}

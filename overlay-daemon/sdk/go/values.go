@@ -52,11 +52,14 @@ type entry struct {
 
 // inlineValue needs an entry that has no Object.
 func (e *entry) inlineValue() Value {
-	return Value{e.bytes(e.ContentType), cmp.Or(e.ContentType, "application/octet-stream"), e.Version, parseEnd(e.Expires)}
+	return Value{e.bytes(e.ContentType), cmp.Or(e.ContentType, binaryType), e.Version, parseEnd(e.Expires)}
 }
 
 // parseEnd returns the zero time for a value that has no end, and so no text for it.
 func parseEnd(text string) time.Time {
+	if text == "" {
+		return time.Time{}
+	}
 	end, _ := time.Parse(time.RFC3339, text)
 	return end
 }
@@ -65,24 +68,26 @@ func valuePath(key string) string { return "/values/" + url.PathEscape(key) }
 
 // Get reads a key. It returns an error if the mesh can't tell whether the key has a value.
 func (c *Client) Get(ctx context.Context, key string) (Answer, error) {
+	return get(ctx, c.sendQueued, key)
+}
+
+func get(ctx context.Context, send sendFunc, key string) (Answer, error) {
 	// The sidecar refuses it too, but its advice is for HTTP.
 	if strings.HasSuffix(key, "*") {
 		return Answer{}, &Error{Status: http.StatusBadRequest, Detail: "Get reads one key: for a prefix, call List or Watch"}
 	}
-	ctx, cancel := c.bound(ctx, readTimeout)
-	defer cancel()
-	found, failure := c.transport.send(ctx, request{method: http.MethodGet, path: valuePath(key)})
+	found, failure := send(ctx, request{method: http.MethodGet, path: valuePath(key)}, readTimeout)
 	if failure != nil {
 		return Answer{}, failure
 	}
-	answer := Answer{Current: found.header.Get("Overlay-Current") == "true"}
+	answer := Answer{Current: found.headers.Current == "true"}
 	if found.status != http.StatusNotFound {
-		contentType := found.header.Get("Content-Type")
+		contentType := found.headers.ContentType
 		answer.Value = &Value{
 			Data:        withoutMark(found.content, contentType),
 			ContentType: contentType,
-			Version:     found.header.Get("Overlay-Version"),
-			Expires:     parseEnd(found.header.Get("Overlay-Expires")),
+			Version:     found.headers.Version,
+			Expires:     parseEnd(found.headers.Expires),
 		}
 	}
 	return answer, nil
@@ -101,18 +106,13 @@ func (c *Client) Set(ctx context.Context, key string, data any, ttl time.Duratio
 	if ttl != 0 {
 		path += "?ttl=" + milliseconds(ttl)
 	}
-	ctx, cancel := c.bound(ctx, defaultTimeout)
-	defer cancel()
-	var written receipt
-	failure := c.sendForJSON(ctx, request{method: http.MethodPut, path: path, content: body}, &written)
+	written, failure := c.write(ctx, c.sendQueued, request{method: http.MethodPut, path: path, content: body}, defaultTimeout)
 	return written.Version, failure.orNil()
 }
 
 // Delete deletes a key, whether it has a value or not.
 func (c *Client) Delete(ctx context.Context, key string) error {
-	ctx, cancel := c.bound(ctx, defaultTimeout)
-	defer cancel()
-	_, failure := c.transport.send(ctx, request{method: http.MethodDelete, path: valuePath(key)})
+	_, failure := c.sendAlone(ctx, request{method: http.MethodDelete, path: valuePath(key)}, defaultTimeout)
 	return failure.orNil()
 }
 

@@ -44,7 +44,9 @@ export class Client {
   /** Publishes bytes, text or JSON. Resolves with the message's id once the mesh has accepted it. */
   async publish(topic: string, data: unknown, options: PublishOptions = {}): Promise<string> {
     checkOptions(options, ["sender", "traceparent", ...CALL]);
-    return publish(this.#transport, topic, { ...options, headers: messageHeaders(options), content: encode(data) });
+    const { timeout, signal } = options;
+    const request = { headers: messageHeaders(options), content: encode(data), timeout, signal, mayShare: true };
+    return publish(this.#transport, topic, request);
   }
 
   /** Returns a publisher that keeps the order of its calls. */
@@ -62,14 +64,15 @@ export class Client {
   /** Reads a key. Rejects if the mesh can't tell whether it has a value. */
   async get(key: string, options: CallOptions = {}): Promise<Answer> {
     checkOptions(options, CALL);
-    return get(this.#transport, key, options);
+    return get(this.#transport, key, { timeout: options.timeout, signal: options.signal, mayShare: true });
   }
 
   /** Sets a key to bytes, text or JSON. Resolves with the version. */
   async set(key: string, data: unknown, options: SetOptions = {}): Promise<string> {
     checkOptions(options, ["ttl", ...CALL]);
     const path = valuePath(key) + (options.ttl === undefined ? "" : `?ttl=${duration(options.ttl)}`);
-    const request = { ...options, method: "PUT", path, content: encode(data) } as const;
+    const { timeout, signal } = options;
+    const request = { method: "PUT", path, content: encode(data), timeout, signal, mayShare: true } as const;
     return (await this.#transport.sendForJson<{ version: string }>(request)).version;
   }
 

@@ -56,7 +56,7 @@ export function wellFormed(text: string): string {
 }
 
 export function isJson(contentType: string): boolean {
-  return /^[^;]*[/+]json\s*(;|$)/i.test(contentType);
+  return contentType === "application/json" || /^[^;]*[/+]json\s*(;|$)/i.test(contentType);
 }
 
 /** Whether one of these names and prefixes covers a key or topic. */
@@ -79,6 +79,7 @@ export function repeated(name: string, values: string | readonly string[]): URLS
 
 export function messageHeaders(options: { sender?: string; traceparent?: string }): Record<string, string> {
   const headers: Record<string, string> = {};
+  if (!options.sender && !options.traceparent) return headers;
   for (const [name, value] of Object.entries({ "overlay-sender": options.sender, traceparent: options.traceparent })) {
     if (!value) continue;
     if (/\p{Control}/u.test(value)) throw new TypeError(`${name} must not have control characters`);

@@ -71,6 +71,7 @@ function broadcast(readers: Set<Reader>, name: string, event: object): Promise<v
 /** Answers the library's requests in the sidecar's formats, so that caches, watches and subscriptions run unchanged. */
 export class Exchange extends Transport {
   readonly isTokenRenewable = false;
+  readonly isInMemory = true;
   readonly #subscribers = new Set<Reader>();
   readonly #watchers = new Set<Reader>();
   readonly #values = new Map<string, Stored>();

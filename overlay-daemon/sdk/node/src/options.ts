@@ -29,14 +29,14 @@ export const CALL = ["timeout", "signal"] as const;
 
 /** Throws a TypeError unless `options` is an object with only these names. It never shows a value, such as a token. */
 export function checkOptions(options: object, names: readonly (keyof typeof TYPES)[], advice = ""): void {
-  const form = `{ ${names.join(", ")} }`;
+  const form = () => `{ ${names.join(", ")} }`;
   // Unlike `typeof`, this also tells an array, a URL or a signal from options.
   if (Object.prototype.toString.call(options) !== "[object Object]") {
-    throw new TypeError(`${advice}pass options as an object: ${form}`);
+    throw new TypeError(`${advice}pass options as an object: ${form()}`);
   }
   for (const [key, value] of Object.entries(options)) {
     const name = names.find((name) => name === key);
-    if (!name) throw new TypeError(`there is no option ${key}: choose from ${form}`);
+    if (!name) throw new TypeError(`there is no option ${key}: choose from ${form()}`);
     if (value !== undefined && value !== null && typeof value !== TYPES[name]) {
       throw new TypeError(`the option ${name} must have the type ${TYPES[name]}, not ${typeof value}`);
     }

@@ -1,5 +1,6 @@
 // Publishes on one topic in the order of the calls, and packs what has queued up.
 
+import { letCallersReturn } from "./calls.js";
 import { type Content, encode, encodeJson, isBinary, messageHeaders, PACK } from "./encoding.js";
 import { describe, OverlayError } from "./error.js";
 import type { Request, Transport } from "./transport.js";
@@ -10,6 +11,9 @@ const MAX_QUEUED_BYTES = 16 << 20;
 const PACK_BYTES = 256 << 10;
 /** With its brackets, it stays below the limit of a message. */
 const MAX_EVENT_BYTES = (1 << 20) - 3;
+const OPENING_BRACKET = 0x5b;
+const COMMA = 0x2c;
+const CLOSING_BRACKET = 0x5d;
 
 export interface PublisherOptions {
   /** Any name, by which subscribers can recognise these events. */
@@ -30,13 +34,19 @@ export async function publish(
   request: Omit<Request, "method" | "path">,
 ): Promise<string> {
   const path = `/topics/${encodeURIComponent(topic)}`;
-  return (await transport.sendForJson<{ id: string }>({ ...request, method: "POST", path })).id;
+  return (await transport.sendForJson<{ id: string }>({ method: "POST", path, ...request })).id;
 }
 
 function pack(events: Content[]): Content {
-  const comma = Buffer.from(",");
-  const items = events.flatMap((event) => [comma, event.bytes]).slice(1);
-  return { type: PACK, bytes: Buffer.concat([Buffer.from("["), ...items, Buffer.from("]")]) };
+  const bytes = Buffer.allocUnsafe(events.reduce((sum, event) => sum + event.bytes.length + 1, 1));
+  let offset = 0;
+  for (const event of events) {
+    bytes[offset] = offset === 0 ? OPENING_BRACKET : COMMA;
+    bytes.set(event.bytes, offset + 1);
+    offset += event.bytes.length + 1;
+  }
+  bytes[offset] = CLOSING_BRACKET;
+  return { type: PACK, bytes };
 }
 
 /** Publishes on one topic, in the order of the calls. */
@@ -71,7 +81,7 @@ export class Publisher {
       throw new OverlayError("the publisher's queue is full: wait for earlier events first");
     }
     const { promise: result, resolve, reject } = Promise.withResolvers<string>();
-    this.#queue.push({ ...content, resolve, reject });
+    this.#queue.push({ type: content.type, bytes: content.bytes, resolve, reject });
     // An unhandled rejection would end the process.
     result.catch(() => undefined);
     this.#bytes += size;
@@ -105,6 +115,8 @@ export class Publisher {
       } catch (error) {
         this.#fail(batch, error instanceof OverlayError ? error : new OverlayError(describe(error), undefined, true));
       }
+      // A client for tests must go on under fake timers, which may hold back ticks.
+      if (!this.#transport.isInMemory) await letCallersReturn();
     }
     this.#sending = undefined;
     // Closing the client must report a failure too.

@@ -5,10 +5,13 @@ import { readFileSync } from "node:fs";
 import * as http from "node:http";
 import * as https from "node:https";
 import { urlToHttpOptions } from "node:url";
+import { CallQueue } from "./calls.js";
 import { clock } from "./clock.js";
 import type { Connection } from "./connection.js";
 import { describe, OverlayError } from "./error.js";
+import { CALLS, frameOf } from "./frames.js";
 import { Receiver } from "./receiver.js";
+import { type Attempt, type Host, leavesOutcomeOpen, type Outcome } from "./shared-request.js";
 import { MAX_TIMER, pause, RETRY_PAUSE, TIMEOUT } from "./time.js";
 import { type Request, type Response, Transport } from "./transport.js";
 
@@ -16,6 +19,10 @@ import { type Request, type Response, Transport } from "./transport.js";
 const LONG_PATH = 4 << 10;
 /** The sidecar takes 64 KiB of URL and headers. Its advice for more is to send a form, which only a subscription can. */
 const MAX_PATH = 56 << 10;
+/** The agent keeps as many connections as were in use at once, up to this number. */
+const MAX_IDLE_CONNECTIONS = 1024;
+/** A sidecar without the route for shared requests gets single calls for so many milliseconds. */
+const SINGLY_PERIOD = 60_000;
 
 export interface ClientOptions {
   /** The sidecar's address. The default is `OVERLAY_URL`. */
@@ -33,6 +40,16 @@ interface HttpRequest extends Request {
   isStream?: boolean;
 }
 
+/** What all attempts of a call have in common. */
+interface CallState {
+  deadline: number;
+  /** Only a write has one. */
+  idempotencyKey?: string;
+}
+
+/** An attempt that has got a success, or the news that a key is absent. */
+type Answered = Attempt & { response: Response };
+
 interface HttpResponse {
   head: http.IncomingMessage;
   /** It is empty for a stream, which is read from `head`. */
@@ -41,15 +58,20 @@ interface HttpResponse {
 }
 
 /** The address, token and connections of one client. @internal */
-export class Sidecar extends Transport {
+export class Sidecar extends Transport implements Host {
   readonly isTokenRenewable: boolean;
   readonly isImmediate = false;
+  readonly isInMemory = false;
   readonly #url: URL;
   /** An IPv6 address has no brackets here. */
   readonly #hostname: http.RequestOptions["hostname"];
   readonly #readToken: () => string;
   /** Unlike the global agent, this one never uses a proxy. */
   readonly #agent: http.Agent;
+  /** Reads have their own queue, so that they stay quick while writes hang. */
+  readonly #reads = new CallQueue(this);
+  readonly #writes = new CallQueue(this);
+  #singlyUntil = -Infinity;
 
   constructor(options: ClientOptions) {
     super();
@@ -71,7 +93,7 @@ export class Sidecar extends Transport {
     // This also trims a byte order mark, with which some editors begin a file.
     this.#readToken = () => (token || readTokenFile(tokenFile)).trim();
     this.isTokenRenewable = !token;
-    this.#agent = new this.#protocol.Agent({ keepAlive: true, maxFreeSockets: 16 });
+    this.#agent = new this.#protocol.Agent({ keepAlive: true, maxFreeSockets: MAX_IDLE_CONNECTIONS });
   }
 
   get #protocol(): typeof http | typeof https {
@@ -79,49 +101,67 @@ export class Sidecar extends Transport {
   }
 
   async send(request: Request): Promise<Response> {
-    const { head, body } = await this.#repeat(request);
-    return { status: head.statusCode ?? 0, headers: head.headers, body };
+    const state = beginCall(request);
+    let queued: Outcome = {};
+    if (request.mayShare) {
+      const queue = request.method === "GET" ? this.#reads : this.#writes;
+      const submitted = queue.submit(frameOf(request, state.idempotencyKey), request);
+      queued = submitted instanceof Promise ? await submitted : submitted;
+      if (isAnswered(queued)) return queued.response;
+    }
+    try {
+      return (await this.#repeat(request, state, queued)).response;
+    } finally {
+      // The call may end before it has made an attempt.
+      queued.endTurn?.();
+    }
   }
 
   async connect<Event>(request: Request): Promise<Connection<Event>> {
-    const { head, sentAt } = await this.#repeat({ ...request, isStream: true });
+    const { stream } = await this.#repeat({ ...request, isStream: true }, beginCall(request), {});
+    const { head, sentAt } = stream as NonNullable<Attempt["stream"]>;
     return new Receiver<Event>(head, sentAt).connection;
   }
 
-  async #repeat(original: HttpRequest): Promise<HttpResponse> {
+  async sendFrames(bytes: Buffer, signal: AbortSignal): Promise<Attempt> {
+    if (this.closed.aborted) return {};
+    const content = { type: CALLS, bytes };
+    const request = { method: "POST", path: "/calls", content, signal, isStream: true } as const;
+    const sent = await this.#attempt(request, { deadline: Infinity });
+    if (sent.response?.status === 404) this.#singlyUntil = performance.now() + SINGLY_PERIOD;
+    return sent;
+  }
+
+  sharesAt(now: number): boolean {
+    return now >= this.#singlyUntil;
+  }
+
+  /** Makes attempts until the deadline, and goes on from where a queue has left the call. */
+  async #repeat(original: HttpRequest, state: CallState, queued: Outcome): Promise<Answered> {
     const request = withinLimits(original);
-    const deadline = performance.now() + (request.timeout ?? TIMEOUT);
+    const { deadline } = state;
     const isWrite = original.method !== "GET";
-    const headers = { ...request.headers };
-    if (isWrite) headers["idempotency-key"] = randomUUID();
-    if (request.content) headers["content-type"] = request.content.type;
-    let maybeAccepted = false;
+    let maybeAccepted = isWrite && queued.mayHaveArrived === true;
     let status: number | undefined;
     let detail = "";
 
-    while (!this.closed.aborted && !request.signal?.aborted) {
+    let last: Attempt | undefined = queued.response || queued.error ? queued : undefined;
+    for (; last || (!this.closed.aborted && !request.signal?.aborted); last = undefined) {
+      last ??= await this.#attempt(request, state);
+      queued.endTurn?.();
+      if (isAnswered(last)) return last;
       let wait = RETRY_PAUSE;
-      const attempt = { isConnected: false, deadline };
-      try {
-        const token = this.#readToken();
-        if (token.includes("\0")) throw new TokenError("the token seems to be UTF-16: save its file as UTF-8");
-        if (!/^[!-~]+$/.test(token)) throw new TokenError("the token is empty, or has characters that no token has");
-        const response = await this.#attempt(request, { ...headers, authorization: `Bearer ${token}` }, attempt);
-        for (const warning of warningsOf(response.head)) this.warn(warning);
-        if (isAnswer(response.head)) return response;
-        status = response.head.statusCode ?? 0;
-        detail = problemDetail(response);
-        maybeAccepted ||= isWrite && status >= 500 && status !== 503;
-        attempt.isConnected = false;
-        const retryAfter = response.head.headers["retry-after"] ?? "";
-        if (/^\d+$/.test(retryAfter)) wait = Math.max(Number(retryAfter) * 1000, RETRY_PAUSE);
-        else wait = status === 401 && this.#readToken() !== token ? 0 : Infinity;
-      } catch (error) {
-        maybeAccepted ||= isWrite && attempt.isConnected;
+      if (last.response) {
+        status = last.response.status;
+        detail = problemDetail(last.response);
+        maybeAccepted ||= isWrite && leavesOutcomeOpen(status);
+        wait = this.#pauseAfter(last.response, last.token);
+      } else {
+        maybeAccepted ||= isWrite && last.mayHaveArrived === true;
         // If the deadline has cut this attempt short, an earlier answer explains more.
         if (status === undefined || performance.now() + wait < deadline) {
           status = undefined;
-          detail = this.#describeFailure(error);
+          detail = this.#describeFailure(last.error);
         }
       }
       if (request.signal?.aborted || this.closed.aborted) break;
@@ -134,6 +174,19 @@ export class Sidecar extends Transport {
     throw new OverlayError("the call was aborted", status, maybeAccepted, { cause: request.signal.reason });
   }
 
+  /** Returns the pause before the next attempt, which is infinite if the refusal is final. */
+  #pauseAfter({ status, headers }: Response, usedToken: string | undefined): number {
+    const retryAfter = headers["retry-after"] ?? "";
+    if (/^\d+$/.test(retryAfter)) return Math.max(Number(retryAfter) * 1000, RETRY_PAUSE);
+    if (status !== 401) return Infinity;
+    try {
+      return this.#readToken() === usedToken ? Infinity : 0;
+    } catch {
+      // The file may yet be written.
+      return RETRY_PAUSE;
+    }
+  }
+
   #describeFailure(error: unknown): string {
     if (error instanceof TokenError) return error.message;
     // OpenSSL says this about an answer that is not TLS.
@@ -142,7 +195,28 @@ export class Sidecar extends Transport {
     return `no answer from the sidecar at ${this.#url.origin}: ${cause}`;
   }
 
-  async #attempt(
+  /** Sends a request once. It never rejects. */
+  async #attempt(request: HttpRequest, { deadline, idempotencyKey }: CallState): Promise<Attempt> {
+    const progress = { isConnected: false, deadline };
+    try {
+      const token = this.#readToken();
+      if (token.includes("\0")) throw new TokenError("the token seems to be UTF-16: save its file as UTF-8");
+      if (!/^[!-~]+$/.test(token)) throw new TokenError("the token is empty, or has characters that no token has");
+      const headers = { ...request.headers };
+      if (idempotencyKey) headers["idempotency-key"] = idempotencyKey;
+      if (request.content) headers["content-type"] = request.content.type;
+      headers.authorization = `Bearer ${token}`;
+      const { head, body, sentAt } = await this.#roundTrip(request, headers, progress);
+      for (const warning of warningsOf(head)) this.warn(warning);
+      const response = { status: head.statusCode ?? 0, headers: head.headers, body };
+      const isStreamed = request.isStream && isAnswer(response.status, head.headers);
+      return { response, token, stream: isStreamed ? { head, sentAt } : undefined };
+    } catch (error) {
+      return { error, mayHaveArrived: progress.isConnected };
+    }
+  }
+
+  async #roundTrip(
     request: HttpRequest,
     headers: Record<string, string>,
     attempt: { isConnected: boolean; deadline: number },
@@ -179,7 +253,8 @@ export class Sidecar extends Transport {
       const head = await new Promise<http.IncomingMessage>((resolve, reject) => {
         outgoing.on("response", resolve).on("error", reject).end(request.content?.bytes);
       });
-      const body = request.isStream && isAnswer(head) ? Buffer.alloc(0) : await readBody(head);
+      const body =
+        request.isStream && isAnswer(head.statusCode ?? 0, head.headers) ? Buffer.alloc(0) : await readBody(head);
       // After `destroy`, Node.js may discard the rest of a body, and yet end it without an error.
       if (cut) throw cut;
       return { head, body, sentAt };
@@ -193,6 +268,11 @@ export class Sidecar extends Transport {
     super.close();
     this.#agent.destroy();
   }
+}
+
+function beginCall({ method, timeout }: Request): CallState {
+  const deadline = performance.now() + (timeout ?? TIMEOUT);
+  return { deadline, idempotencyKey: method === "GET" ? undefined : randomUUID() };
 }
 
 /** Returns a request that means the same, and whose URL the sidecar takes. */
@@ -234,15 +314,20 @@ function warningsOf(head: http.IncomingMessage): string[] {
   return "overlay-warning" in head.headers ? (head.headersDistinct["overlay-warning"] ?? []) : [];
 }
 
-function isAnswer({ statusCode = 0, headers }: http.IncomingMessage): boolean {
+function isAnswer(status: number, headers: http.IncomingHttpHeaders): boolean {
   // Only the 404 of an absent key has this header. Any other comes from a wrong path.
-  return statusCode < 300 || (statusCode === 404 && "overlay-current" in headers);
+  return status < 300 || (status === 404 && "overlay-current" in headers);
 }
 
-function problemDetail({ head, body }: HttpResponse): string {
+function isAnswered(attempt: Attempt): attempt is Answered {
+  return attempt.response !== undefined && isAnswer(attempt.response.status, attempt.response.headers);
+}
+
+function problemDetail({ status, body }: Response): string {
+  const reason = http.STATUS_CODES[status] ?? "";
   try {
-    return (JSON.parse(body.toString()) as { detail?: string }).detail ?? head.statusMessage ?? "";
+    return (JSON.parse(body.toString()) as { detail?: string }).detail ?? reason;
   } catch {
-    return head.statusMessage ?? "";
+    return reason;
   }
 }

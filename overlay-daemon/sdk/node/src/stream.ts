@@ -24,6 +24,8 @@ export class Stream<Event> {
   /** Its topics or keys, for warnings. */
   readonly #names: string;
   readonly #closed = new AbortController();
+  /** Each event asks, and a field is much quicker than the signal. */
+  #isClosed = false;
   readonly #signal?: AbortSignal;
   readonly #isPrompt: boolean;
   /** Why the stream has no connection. */
@@ -46,7 +48,7 @@ export class Stream<Event> {
   }
 
   get isClosed(): boolean {
-    return this.#closed.signal.aborted;
+    return this.#isClosed;
   }
 
   get current(): boolean {
@@ -91,10 +93,13 @@ export class Stream<Event> {
 
   async connect(path: string, query: URLSearchParams, timeout?: number): Promise<Connection<Event>> {
     this.connection?.close();
+    const headers: Record<string, string> = { accept: "application/x-ndjson" };
+    // Unpacking here costs far less than a line for each event.
+    if (path === "/messages") headers["overlay-packs"] = "whole";
     this.connection = await this.#transport.connect<Event>({
       method: "GET",
       path: `${path}?${query.toString()}&heartbeat=1s`,
-      headers: { accept: "application/x-ndjson" },
+      headers,
       timeout,
       signal: this.closed,
       isPrompt: this.#isPrompt,
@@ -132,6 +137,7 @@ export class Stream<Event> {
   }
 
   readonly close = (): void => {
+    this.#isClosed = true;
     this.#closed.abort(this.#signal?.reason);
     this.connection?.close();
     this.#signal?.removeEventListener("abort", this.close);

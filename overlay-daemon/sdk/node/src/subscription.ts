@@ -1,17 +1,15 @@
 // Subscriptions, which resume, skip repeats and unpack.
 
-import { createHash } from "node:crypto";
 import type { Connection } from "./connection.js";
 import { duration, PACK, repeated } from "./encoding.js";
 import { OverlayError } from "./error.js";
 import type { CallOptions } from "./options.js";
+import { SeenSet } from "./seen.js";
 import { Stream } from "./stream.js";
 import type { Transport } from "./transport.js";
 
 export const GAP = "io.rustyonions.overlay.gap";
 export const POSITION = "io.rustyonions.overlay.position";
-/** Repeats are recognised among so many messages. */
-const MAX_SEEN = 10_000;
 
 /** A message, or one event of a pack. */
 export interface Message {
@@ -99,11 +97,13 @@ export class Subscription implements AsyncIterable<Message | Gap> {
   readonly #transport: Transport;
   readonly #stream: Stream<CloudEvent>;
   readonly #query: URLSearchParams;
-  readonly #seen = new Set<string>();
-  /** A ring of what `#seen` has. Finding the oldest in the set itself would slow down with each deletion. */
-  readonly #seenOrder: string[] = [];
-  #seenCount = 0;
-  readonly #events = this.#closingFirst(this.#read());
+  readonly #seen = new SeenSet();
+  /** What the application has yet to get of the last line, in reverse, and the position after that line. */
+  #pending: (Message | Gap)[] = [];
+  #pendingPosition = "";
+  /** The calls of `next` that the generator has yet to answer. */
+  #slowReads = 0;
+  readonly #events = this.#closingFirst(this.#withShortcut(this.#read()));
   #position: string;
 
   private constructor(transport: Transport, topics: string | readonly string[], options: SubscribeOptions) {
@@ -173,63 +173,70 @@ export class Subscription implements AsyncIterable<Message | Gap> {
     return events;
   }
 
+  /** Hands out the events of a pack without resuming the generator, which takes several promises for each. */
+  #withShortcut(events: AsyncGenerator<Message | Gap, void>): AsyncGenerator<Message | Gap, void> {
+    const next = events.next.bind(events);
+    events.next = () => {
+      const value = this.#slowReads === 0 ? this.#take() : undefined;
+      if (value) return Promise.resolve({ value, done: false });
+      this.#slowReads++;
+      return next();
+    };
+    return events;
+  }
+
+  #take(): Message | Gap | undefined {
+    if (this.#pending.length === 0 || this.#stream.isClosed) return undefined;
+    if (this.#pending.length === 1) this.#position = this.#pendingPosition;
+    return this.#pending.pop();
+  }
+
   async *#read(): AsyncGenerator<Message | Gap, void> {
     try {
       while (!this.#stream.isClosed) {
-        const { items, position } = await this.#advance();
-        const last = items.pop();
-        for (const item of items) {
-          if (this.#stream.isClosed) return;
+        const item = this.#take();
+        if (item) {
+          this.#slowReads--;
           yield item;
+          continue;
         }
-        if (this.#stream.isClosed) return;
-        this.#position = position;
-        if (last) yield last;
+        const connection = this.#stream.connection;
+        try {
+          if (connection && !connection.isClosed) this.#accept(await connection.read(), connection);
+          else await this.#connect(Infinity);
+        } catch (error) {
+          await this.#recover(error);
+        }
       }
     } finally {
       this.close();
     }
   }
 
-  /** Returns what the next line has for the application, and the position after it. */
-  async #advance(): Promise<{ items: (Message | Gap)[]; position: string }> {
-    const connection = this.#stream.connection;
-    try {
-      if (connection && !connection.isClosed) {
-        const event = await connection.read();
-        return { items: this.#handle(event, connection), position: event.overlayposition };
-      }
-      await this.#connect(Infinity);
-    } catch (error) {
-      // The token's file may be renewed late.
-      const isFinal = error instanceof OverlayError && !(error.status === 401 && this.#transport.isTokenRenewable);
-      if (isFinal && !this.#stream.isClosed) throw error;
-      await this.#stream.recover(error);
-    }
-    return { items: [], position: this.#position };
+  /** Rejects if no further attempt can succeed. */
+  async #recover(error: unknown): Promise<void> {
+    // The token's file may be renewed late.
+    const isFinal = error instanceof OverlayError && !(error.status === 401 && this.#transport.isTokenRenewable);
+    if (isFinal && !this.#stream.isClosed) throw error;
+    await this.#stream.recover(error);
   }
 
+  #accept(event: CloudEvent, connection: Connection<CloudEvent>): void {
+    this.#pending = this.#handle(event, connection).reverse();
+    this.#pendingPosition = event.overlayposition;
+    if (this.#pending.length === 0 && !this.#stream.isClosed) this.#position = event.overlayposition;
+  }
+
+  /** Returns what a line has for the application. */
   #handle(event: CloudEvent, connection: Connection<CloudEvent>): (Message | Gap)[] {
     if (event.overlaytopic !== undefined) {
-      return this.#remember(event) ? unpack(event, event.overlaytopic) : [];
+      const isNew = this.#seen.add(event.overlaytopic, event.source, event.id);
+      return isNew ? unpack(event, event.overlaytopic) : [];
     }
     if (event.type === GAP) {
       return [{ type: "gap", topic: event.subject, missed: Number((event.data as { missed: unknown }).missed) }];
     }
     handleNotice(event, connection);
     return [];
-  }
-
-  /** Returns whether the message is new. */
-  #remember({ overlaytopic, source, id }: CloudEvent): boolean {
-    const key = createHash("sha256")
-      .update(JSON.stringify([overlaytopic, source, id]))
-      .digest("base64");
-    if (this.#seen.has(key)) return false;
-    this.#seen.add(key);
-    const slot = this.#seenCount++ % MAX_SEEN;
-    this.#seen.delete(this.#seenOrder[slot] ?? "");
-    this.#seenOrder[slot] = key;
-    return true;
   }
 }

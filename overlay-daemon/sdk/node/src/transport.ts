@@ -16,6 +16,8 @@ export interface Request extends CallOptions {
   path: string;
   headers?: Record<string, string>;
   content?: Content;
+  /** The first attempt may share a request with other calls. */
+  mayShare?: boolean;
   /** The request keeps no process alive. */
   isBackground?: boolean;
   /** Gets each failure after which the request is repeated. */
@@ -30,6 +32,7 @@ export interface StreamRequest extends Request {
 export interface Response {
   status: number;
   headers: IncomingHttpHeaders;
+  /** It may be a view of the answers to many calls, so copy what the application keeps. */
   body: Buffer;
 }
 
@@ -44,6 +47,7 @@ export abstract class Transport {
   abstract readonly isTokenRenewable: boolean;
   /** Whether a stream is current, and has its events, from the moment at which it asks for them. */
   abstract readonly isImmediate: boolean;
+  abstract readonly isInMemory: boolean;
   readonly #closed = new AbortController();
   readonly #warned = new Map<string, number>();
 

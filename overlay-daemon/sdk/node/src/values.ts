@@ -5,7 +5,7 @@ import { isJson, repeated } from "./encoding.js";
 import { OverlayError } from "./error.js";
 import { parseJson } from "./json.js";
 import type { CallOptions } from "./options.js";
-import type { Transport } from "./transport.js";
+import type { Request, Transport } from "./transport.js";
 
 /** It allows for the 4 s in which the sidecar looks for a daemon. */
 const READ_TIMEOUT = 5_000;
@@ -71,17 +71,24 @@ export function valuePath(key: string): string {
 }
 
 /** @internal */
-export async function get(transport: Transport, key: string, options: CallOptions): Promise<Answer> {
+export async function get(
+  transport: Transport,
+  key: string,
+  options: CallOptions & Pick<Request, "mayShare">,
+): Promise<Answer> {
   // The sidecar refuses it too, but its advice is for HTTP.
   if (String(key).endsWith("*")) throw new OverlayError("get reads one key: for a prefix, call list or watch", 400);
-  const { timeout = READ_TIMEOUT, signal } = options;
-  const { status, headers, body } = await transport.send({ method: "GET", path: valuePath(key), timeout, signal });
+  const { timeout = READ_TIMEOUT, signal, mayShare } = options;
+  const request = { method: "GET", path: valuePath(key), timeout, signal, mayShare } as const;
+  const { status, headers, body } = await transport.send(request);
   const current = headers["overlay-current"] === "true";
   if (status === 404) return { value: undefined, current };
   const version = String(headers["overlay-version"]);
   const type = headers["content-type"] ?? "";
   const entry = { version, content_type: type, expires: headers["overlay-expires"]?.toString() };
-  return { value: newValue(entry, decode(body, type)), current };
+  const data = decode(body, type);
+  const isView = data === body && body.length < body.buffer.byteLength;
+  return { value: newValue(entry, isView ? Buffer.from(body) : data), current };
 }
 
 /** @internal */

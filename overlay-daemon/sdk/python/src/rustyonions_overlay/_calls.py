@@ -93,11 +93,14 @@ class Queue[C: Call](ABC):
         request = self._next
         return request if request and now < request.open_until else None
 
+    def _new_request(self) -> SharedRequest:
+        return SharedRequest(self._route, self.pool, due=max(monotonic(), self._busy_until))
+
     def _join(self, call: Call) -> bool:
         request = self._open_request(monotonic())
         if request and request.add(call):
             return True
-        request = SharedRequest(self._route, self.pool)
+        request = self._new_request()
         request.add(call)
         return self._open(request)
 
@@ -152,7 +155,7 @@ class Queue[C: Call](ABC):
     def _handle_first_answers(self, request: SharedRequest) -> None:
         # The callers that were just answered must join one request, and not find the queue free.
         if not self._open_request(monotonic()):
-            self._open(SharedRequest(self._route, self.pool))
+            self._open(self._new_request())
         self.release(request)
 
     @property

@@ -20,9 +20,8 @@ from ._token import Token
 # The sidecar's limits for one request.
 _MAX_CALLS = 256
 _MAX_BYTES = 64 << 10
-# A request takes calls for at most so many seconds. So if a signal handler has kept its sender from running, later
-# calls go on without it.
-_MAX_OPEN_TIME = 1.0
+# A request that is so many seconds late takes no more calls. A signal handler may have kept its sender from running.
+_MAX_LATENESS = 1.0
 # After a sidecar has said that it lacks the route, calls go alone for so many seconds.
 _UNSUPPORTED_PAUSE = 60.0
 
@@ -66,10 +65,11 @@ class Call(ABC):
 class SharedRequest:
     """It takes calls until `close`. Its sender then calls `send`, if it is worth it, and always `dismiss_all`."""
 
-    def __init__(self, route: Route, pool: Pool) -> None:
+    def __init__(self, route: Route, pool: Pool, due: float) -> None:
         self._route = route
         self._pool = pool
-        self.open_until = monotonic() + _MAX_OPEN_TIME
+        # It is 0 once the request is closed.
+        self.open_until = due + _MAX_LATENESS
         # Both are ordered sets, whose values are all true.
         self._unsent: dict[Call, bool] = {}
         self._unanswered: dict[Call, bool] = {}

@@ -29,6 +29,7 @@ import argparse
 import contextlib
 import itertools
 import os
+import signal
 import statistics
 import sys
 from collections.abc import Callable
@@ -195,6 +196,8 @@ def main() -> None:
     if options.print_commit:
         print(options.commit or "")
         return
+    # The servers are then stopped as after Ctrl-C.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     built = Path(os.environ["OVERLAY_INSTALLED"])
     # The title of each contender, with its system and the folder of its workers.
     entrants = {TITLES[system]: (system, built) for system in TITLES if system in options.only.split(",")}

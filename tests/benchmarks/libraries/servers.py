@@ -8,9 +8,12 @@ import contextlib
 import importlib
 import json
 import os
+import re
+import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -140,17 +143,18 @@ async def create_stores(client: Any, copies: int) -> bool:
 def mesh(folder: Path, manifest: Path) -> Iterator[Servers]:
     """Between two rows, it prints the warnings of the daemons and sidecars, such as that of a limit."""
     command: list[str | Path] = [Path(os.environ["OVERLAY_PROGRAMS"]) / "overlay-operator", "local", manifest]
+    command += ["--output", "json"]
     # A sidecar remembers each write's key for 5 minutes, and by default takes only as many as its memory limit allows.
     environment = os.environ | {"OVERLAY_MAX_IDEMPOTENCY_KEYS": "30000000"}
     log_file = folder / "mesh.log"
     with contextlib.ExitStack() as stack:
         written = stack.enter_context(log_file.open("w"))
         log = stack.enter_context(log_file.open())
-        # With a command, the mesh is this run's own, and it ends once the command's input is closed.
-        command += ["--output", "json", "--sidecar", "caller", "--", "cat"]
-        operator = stack.enter_context(
-            subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=written, env=environment)
-        )
+        # The mesh keeps its sockets and keys only in a tmpfs.
+        environment["XDG_RUNTIME_DIR"] = stack.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm"))
+        operator = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=written, env=environment)
+        stack.enter_context(operator)
+        stack.callback(operator.send_signal, signal.SIGINT)
         assert operator.stdout
         ready = operator.stdout.readline()
         if not ready:
@@ -164,7 +168,7 @@ def mesh(folder: Path, manifest: Path) -> Iterator[Servers]:
             return [pid for pid in words if word in words[pid]]
 
         def print_warnings() -> None:
-            sys.stderr.writelines(line for line in log.readlines() if "WARN" in line or "ERROR" in line)
+            sys.stderr.writelines(line for line in log.readlines() if re.search("WARN|ERROR|warning:|error:", line))
 
         sidecar_pids = [having(address.url.removeprefix("http://"))[0] for address in addresses]
         # Nothing is measured during the start.

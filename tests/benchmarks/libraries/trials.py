@@ -12,6 +12,8 @@ from servers import Servers
 SUBSCRIBERS = 8
 # A round writes no more than this, so that a subscriber which lags still finds its messages in each system's history.
 MAX_WRITTEN_BYTES = 32_000_000
+# With fewer calls for each caller, a round would mostly measure how the callers start and end.
+MIN_CALLS = 4
 # `get` and `set` use so many keys in turn, or fewer if their values would take more bytes.
 MAX_KEYS = 1000
 MAX_VALUE_BYTES = 3_000_000
@@ -71,7 +73,7 @@ class Trial:
         self._contender = contender
         self._folder = folder
         self._seconds = seconds
-        self._count = 2 * work.callers
+        self._count = work.callers
         self._job = self._new_job()
         self._fed_at = time.monotonic()
         if work.op == "get":
@@ -84,25 +86,31 @@ class Trial:
             feeder.run(replace(self._job, op="publish-each", lanes=128))
 
     def warm_up(self, seconds: float) -> None:
+        """Its runs are shorter than a round, so that the first guesses of the rate cost little."""
         began = time.monotonic()
-        self.measure(self._seconds / 3)
+        sample = self._run()
         while time.monotonic() - began < seconds * 0.75:
-            self.measure(self._seconds / 3)
-        self._count = self._limited(3 * self._count)
+            self._plan(sample.rate * self._seconds / 3)
+            sample = self._run()
+        self._plan(sample.rate * self._seconds)
 
-    def measure(self, next_seconds: float = 0) -> Sample:
-        run = {"get": self._get, "set": self._set, "replay": self._replay}.get(self._work.op, self._publish)
-        sample = run()
-        self._count = self._limited(round(sample.rate * (next_seconds or self._seconds)))
+    def measure(self) -> Sample:
+        sample = self._run()
+        self._plan(sample.rate * self._seconds)
         return sample
 
-    def _limited(self, count: int) -> int:
-        if self._work.op in ("get", "replay"):
-            return max(count, self._work.callers)
-        return max(min(count, MAX_WRITTEN_BYTES // self._work.size), self._work.callers)
+    def _run(self) -> Sample:
+        runs = {"get": self._get, "set": self._set, "replay": self._replay}
+        return runs.get(self._work.op, self._publish)()
+
+    def _plan(self, count: float) -> None:
+        """Sets the number of calls of the next run."""
+        self._count = max(round(count), MIN_CALLS * self._work.callers)
+        if self._work.op not in ("get", "replay"):
+            self._count = min(self._count, MAX_WRITTEN_BYTES // self._work.size)
 
     def _new_job(self) -> Job:
-        """Its topics and its data are new, since the mesh would not store a large value again that it has."""
+        """Its topics and its data are new, since the mesh would not store the same large value twice."""
         work = self._work
         name = next(names)
         file = self._folder / name

@@ -224,15 +224,16 @@ def test_reads_are_answered_while_writes_wait_for_the_mesh(world: World, languag
     together(app, [get(key) for key in keys])
 
     mesh.signal_daemons(signal.SIGSTOP)
-    commands = [command for key in keys for command in [publish(key), get(key), put(f"{key}/other")]]
+    # The read of a key that is not in the sidecar's copy waits too, and shares its request with the others.
+    commands = [each for key in keys for each in [get(key), get(f"unread-{key}"), publish(key), put(f"{key}/other")]]
     calls = app.start_together(commands)
-    reads = calls[1::3]
-    writes = calls[::3] + calls[2::3]
+    reads = calls[::4]
+    waiting = [call for call in calls if call not in reads]
     assert [answer["value"]["data"] for answer in results(reads)] == keys
     assert [answer["value"]["data"] for answer in together(app, [get(key) for key in keys])] == keys
-    assert not any(write.done() for write in writes)
+    assert not any(call.done() for call in waiting)
     mesh.signal_daemons(signal.SIGCONT)
-    results(writes)
+    results(waiting)
 
 
 @pytest.mark.parametrize("cut", [Cut(), Cut(answers=1, extra=10)], ids=["all answers", "later answers"])
@@ -317,7 +318,7 @@ def test_a_read_sees_its_callers_write_while_older_reads_of_the_key_are_under_wa
         until_read(key, 8)
         relay.withheld.clear()
         assert [answer["value"]["data"] for answer in results(earlier + later)] == ["old"] * 4 + ["new"] * 4
-        if [attempt.method for attempt in relay.attempts(key) if attempt.is_shared][1:4] == ["GET", "GET", "PUT"]:
+        if {attempt.method for attempt in relay.attempts(key) if attempt.is_shared} == {"GET", "PUT"}:
             break
 
 

@@ -1,4 +1,4 @@
-//! `pub --json`, the encodings that `pub` reads, and `sub --unpack`.
+//! `pub --json`, the encodings that `pub` reads, and the packs that `sub` unpacks.
 
 use std::fs;
 use std::path::PathBuf;
@@ -86,23 +86,22 @@ fn pub_decodes_lines_and_json_by_their_mark_and_keeps_other_bytes() -> Result<()
 }
 
 #[test]
-fn sub_prints_the_events_of_packs_one_by_one_only_on_request() -> Result<()> {
+fn sub_prints_the_events_of_packs_one_by_one() -> Result<()> {
     let commands = Commands::start()?;
     let packs = "[{\"n\":\r1.50}, [2]]\n[]\n{\"no\": \"array\"}\n[\"a\",\"b\"]\n";
     let published = commands.publish(packs, &["--lines", "--content-type", PACK])?;
     ensure!(published.status.success(), "{published:?}");
-    ensure!(commands.history("--count 4")? == packs);
-    let unpacked = commands.history("--count 4 --unpack")?;
+    let unpacked = commands.history("--count 4")?;
     ensure!(unpacked == "{\"n\": 1.50}\n[2]\n{\"no\": \"array\"}\n\"a\"\n", "{unpacked}");
 
-    let mut expected = commands.json_history("--count 1")?.remove(0);
-    expected["id"] = json!(format!("{}.1", expected["id"].as_str().context("no id")?));
+    let events = commands.json_history("--count 2")?;
+    let mut expected = events[0].clone();
+    let id = expected["id"].as_str().and_then(|id| id.strip_suffix(".0")).context("no id of a first event")?;
+    expected["id"] = json!(format!("{id}.1"));
     expected["payload"] = json!("[2]");
     expected["size"] = json!(3);
     expected["b3"] = json!(format!("b3:{}", blake3::hash(b"[2]").to_hex()));
-    expected["headers"]["content-type"] = json!("application/json");
-    let events = commands.json_history("--count 2 --unpack")?;
-    ensure!(events[1] == expected, "{events:?}");
+    ensure!(events[1] == expected && expected["headers"]["content-type"] == "application/json", "{events:?}");
     Ok(())
 }
 
@@ -110,6 +109,6 @@ fn sub_prints_the_events_of_packs_one_by_one_only_on_request() -> Result<()> {
 fn an_array_of_another_type_is_no_pack() -> Result<()> {
     let commands = Commands::start()?;
     commands.publish("[1,2]", &["--json"])?;
-    ensure!(commands.history("--count 1 --unpack")? == "[1,2]");
+    ensure!(commands.history("--count 1")? == "[1,2]");
     Ok(())
 }

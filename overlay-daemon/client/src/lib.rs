@@ -91,7 +91,7 @@ pub use overlay_transport::credentials::KmsError;
 pub use publish::message::{Headers, OutgoingMessage};
 pub use subscribe::driver::SubscribeError;
 pub use subscribe::position::{Checkpoint, InvalidPosition, Position, PositionError};
-pub use subscribe::received::ReceivedMessage;
+pub use subscribe::received::{ReceivedEvent, ReceivedMessage};
 pub use subscribe::subscription::{Event, SubscribeOptions, Subscription, Update};
 pub use token::{FixedToken, Token, TokenFile, UnverifiedClaims, decode_claims};
 pub use values::{Change, CopyStats, SetOptions, Value, ValueError, ValueSet, ValueState, Values, Watch, WatchMonitor};

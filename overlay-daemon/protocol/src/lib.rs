@@ -10,6 +10,7 @@
 //! | --- | --- |
 //! | [`time`], [`identity`], [`transport`], [`status`], [`counts`] | values that all others use |
 //! | [`frame`], [`limits`], [`codec`], [`message`], [`object`], [`control`], [`record`], [`compress`] | OAP/1: frames, and what is in their payloads |
+//! | [`pack`] | several events in one message |
 //! | [`grant`], [`application`] | what a capability token allows; the names of applications |
 //! | [`footprint`] | the memory that a record takes |
 //! | [`config`] | configuration files |
@@ -34,6 +35,7 @@ pub mod object;
 pub mod control;
 pub mod record;
 pub mod compress;
+pub mod pack;
 
 pub mod grant;
 pub mod application;

@@ -46,8 +46,8 @@ the member format, which is 1.
 if nobody knows how many, as after a restart of the whole mesh. With --state, {\"current\":false,\"reason\":...} and \
 {\"current\":true} say whether the subscription is current.
 
-A library's publisher sends several events as one message, called a pack, whose payload is a JSON array. With --unpack, \
-each event is printed and counted as a message of its own. In the format json, its id is that of the pack, a dot, and \
+A library's publisher sends several events as one message, called a pack, whose payload is a JSON array. Each \
+event is printed and counted as a message of its own. In the format json, its id is that of the pack, a dot, and \
 its index from 0. Its payload, size, b3 and content-type are the event's, and the other members are the pack's.
 
 If the connection fails, sub says so on standard error, connects again, to another daemon if the address stands for \
@@ -60,7 +60,6 @@ Examples:
   overlay-daemon sub news
   overlay-daemon sub 'log.*' alerts --output json | jq .payload
   overlay-daemon sub news --since 10m
-  overlay-daemon sub 'orders.*' --unpack
   overlay-daemon sub backup --count 1 > backup.tar
   overlay-daemon sub news --count 1 --timeout 10s
 
@@ -150,8 +149,8 @@ pub struct SubscribeArgs {
     /// The output format
     #[arg(long, short = 'o', value_enum, default_value_t = OutputFormat::Raw)]
     pub output: OutputFormat,
-    /// Print each event of a pack (a JSON array from a library's publisher) as a message of its own
-    #[arg(long)]
+    /// Has no effect: packs are always unpacked
+    #[arg(long, hide = true)]
     pub unpack: bool,
     /// With --output json, also print whether the subscription is current (known to be up to date): at the start and on
     /// each change

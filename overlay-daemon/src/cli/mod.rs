@@ -27,7 +27,6 @@ mod json;
 mod publish;
 
 mod stdout;
-mod pack;
 mod output;
 mod subscribe;
 

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut, Bytes, BytesMut};
-use overlay_client::{ApplicationName, Headers, ReceivedMessage};
+use overlay_client::{ApplicationName, Headers, ReceivedEvent, ReceivedMessage};
 use overlay_protocol::identity::{Incarnation, SpiffeId, TenantId, Topic};
+use overlay_protocol::pack;
 use overlay_protocol::subscriber::Doubt;
 use overlay_service::terminal::escape;
 use overlay_sidecar::format::content_type::Form;
@@ -16,10 +17,8 @@ use overlay_sidecar::format::json_line;
 use overlay_sidecar::format::readable::Readable;
 use overlay_sidecar::format::time::rfc3339;
 use serde::Serialize;
-use serde_json::value::RawValue;
 
 use super::args::OutputFormat;
-use super::json;
 
 /// How a message is written to standard output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,28 +45,14 @@ impl Format {
         }
     }
 
-    /// Formats a message of the daemons with the identity `origin`.
-    pub(super) fn message(self, tenant: TenantId, origin: Option<&SpiffeId>, message: ReceivedMessage) -> Bytes {
-        match self {
-            Self::Json => json_line(&Message::new(tenant, origin, &message)),
-            _ => self.raw(message.payload),
-        }
-    }
-
-    /// Formats each of the `events` of a pack like a message of its own.
-    pub(super) fn events<'a>(
-        self,
-        tenant: TenantId,
-        origin: Option<&'a SpiffeId>,
-        pack: &'a ReceivedMessage,
-        events: Vec<&'a RawValue>,
-    ) -> impl Iterator<Item = Bytes> {
-        let pack = (self == Self::Json).then(|| Message::new(tenant, origin, pack));
-        events.into_iter().enumerate().map(move |(index, event)| match &pack {
-            Some(pack) => json_line(&pack.event(index, event.get())),
+    /// Formats an event of the daemons with the identity `origin`.
+    pub(super) fn event(self, tenant: TenantId, origin: Option<&SpiffeId>, event: &ReceivedEvent<'_>) -> Bytes {
+        match (self, event.index) {
+            (Self::Json, _) => json_line(&Message::new(tenant, origin, event)),
             // The publisher may have indented its JSON.
-            None => self.raw(json_line::to_string(&event).into()),
-        })
+            (_, Some(_)) => self.raw(json_line::of_json(String::from_utf8_lossy(&event.payload)).into_owned().into()),
+            (_, None) => self.raw(event.payload.clone()),
+        }
     }
 
     fn raw(self, payload: Bytes) -> Bytes {
@@ -116,7 +101,7 @@ fn json_line(value: &impl Serialize) -> Bytes {
 }
 
 /// A message as JSON. Scripts depend on the member names.
-#[derive(Clone, Serialize)]
+#[derive(Serialize)]
 struct Message<'a> {
     topic: &'a str,
     tenant: TenantId,
@@ -132,7 +117,7 @@ struct Message<'a> {
     sequence: u64,
     /// Null if RFC 3339 cannot express the time.
     time: Option<String>,
-    size: u32,
+    size: usize,
     b3: String,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     headers: BTreeMap<String, String>,
@@ -143,9 +128,15 @@ struct Message<'a> {
 }
 
 impl<'a> Message<'a> {
-    fn new(tenant: TenantId, node: Option<&'a SpiffeId>, message: &'a ReceivedMessage) -> Self {
-        let ReceivedMessage { origin, envelope, payload } = message;
-        let headers = Headers::decode(&envelope.headers);
+    fn new(tenant: TenantId, node: Option<&'a SpiffeId>, event: &'a ReceivedEvent<'_>) -> Self {
+        let ReceivedMessage { origin, envelope, .. } = event.message;
+        let payload = &event.payload;
+        let mut headers = Headers::decode(&envelope.headers);
+        let mut hash = blake3::Hash::from_bytes(envelope.hash);
+        if event.index.is_some() {
+            headers.insert("content-type", pack::EVENT_CONTENT_TYPE);
+            hash = blake3::hash(payload);
+        }
         let form = headers.get("content-type").and_then(Form::of);
         let utf8 = std::str::from_utf8(payload).ok();
         let is_binary = utf8.is_none() || form == Some(Form::Binary);
@@ -156,31 +147,20 @@ impl<'a> Message<'a> {
         Self {
             topic: envelope.topic.as_str(),
             tenant,
-            id: envelope.id(tenant).to_string(),
-            application: message.application(),
+            id: event.id(tenant),
+            application: event.message.application(),
             publisher: envelope.publisher.to_string(),
             number: envelope.number,
             origin: node,
             incarnation: Incarnation((u128::from_be_bytes(envelope.publisher.0) >> 64) as u64),
             sequence: envelope.number,
             time: rfc3339(origin.time_ms),
-            size: envelope.size,
-            b3: format!("b3:{}", blake3::Hash::from_bytes(envelope.hash).to_hex()),
+            size: payload.len(),
+            b3: format!("b3:{}", hash.to_hex()),
             headers: headers.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
             payload: text,
             payload_base64: is_binary.then(|| STANDARD.encode(payload)),
         }
-    }
-
-    /// One event of this pack.
-    fn event(&self, index: usize, json: &'a str) -> Self {
-        let mut event = self.clone();
-        event.id = format!("{}.{index}", self.id);
-        event.size = u32::try_from(json.len()).unwrap_or(u32::MAX);
-        event.b3 = format!("b3:{}", blake3::hash(json.as_bytes()).to_hex());
-        event.headers.insert("content-type".to_owned(), json::CONTENT_TYPE.to_owned());
-        event.payload = Some(json.into());
-        event
     }
 }
 
@@ -195,6 +175,10 @@ mod tests {
         ReceivedMessage { origin: ORIGIN, envelope, payload: Bytes::from_static(payload) }
     }
 
+    fn formatted(format: Format, tenant: TenantId, origin: Option<&SpiffeId>, message: &ReceivedMessage) -> Bytes {
+        format.event(tenant, origin, &message.events().next().unwrap())
+    }
+
     #[test]
     fn only_a_single_message_to_a_pipe_is_exact() {
         use OutputFormat::{Json, Raw};
@@ -207,7 +191,8 @@ mod tests {
         ] {
             assert_eq!(Format::new(format, count, terminal), want);
         }
-        let written = |format: Format, payload: &'static [u8]| format.message(TenantId(0), None, received(1, payload));
+        let written =
+            |format: Format, payload: &'static [u8]| formatted(format, TenantId(0), None, &received(1, payload));
         assert_eq!(written(Format::Exact, b"a"), &b"a"[..]);
         assert_eq!(written(Format::Lines, b"a"), &b"a\n"[..]);
         assert_eq!(written(Format::Lines, b"a\n"), &b"a\n"[..]);
@@ -223,7 +208,7 @@ mod tests {
         let of = |payload: &'static [u8]| {
             let message = received(9, payload);
             let origin = "spiffe://overlay.local/ns/default/overlaynode/mesh".parse().unwrap();
-            let written = Format::Json.message(TenantId(1), Some(&origin), message.clone());
+            let written = formatted(Format::Json, TenantId(1), Some(&origin), &message);
             assert_eq!(written.iter().filter(|byte| **byte == b'\n').count(), 1, "one line");
             let value: serde_json::Value = serde_json::from_slice(&written).unwrap();
             (message.envelope.id(TenantId(1)).to_string(), value)
@@ -246,7 +231,7 @@ mod tests {
         let mut message = received(1, b"gr\xfc\xdfe");
         std::sync::Arc::make_mut(&mut message.envelope).headers =
             r#"{"content-type":"text/plain;charset=latin1"}"#.into();
-        let line = Format::Json.message(TenantId(0), None, message);
+        let line = formatted(Format::Json, TenantId(0), None, &message);
         let value: serde_json::Value = serde_json::from_slice(&line).unwrap();
         assert!(value["payload"] == "grüße" && value["payload_base64"] == "Z3L832U=", "{value}");
     }
@@ -264,7 +249,7 @@ mod tests {
     fn a_binary_content_type_always_has_base64() {
         let mut message = received(1, "\u{2028}".as_bytes());
         std::sync::Arc::make_mut(&mut message.envelope).headers = r#"{"content-type":"image/png"}"#.into();
-        let line = Format::Json.message(TenantId(0), None, message);
+        let line = formatted(Format::Json, TenantId(0), None, &message);
         assert!(line.is_ascii(), "some line readers split at U+2028");
         let value: serde_json::Value = serde_json::from_slice(&line).unwrap();
         assert!(value["payload_base64"] == "4oCo" && value["headers"]["content-type"] == "image/png", "{value}");

@@ -20,7 +20,7 @@ use super::async_file::Stdout;
 use super::connect::connect;
 use super::error::CliError;
 use super::output::{self, Format};
-use super::{pack, stdout};
+use super::stdout;
 use crate::stderr;
 
 pub(super) async fn run(args: SubscribeArgs) -> Result<(), CliError> {
@@ -51,7 +51,7 @@ pub(super) async fn run(args: SubscribeArgs) -> Result<(), CliError> {
     let tenant = args.tenant;
     let count = args.count;
     let state = StateReport::new(args.state);
-    let mut printer = Printer { output, format, unpacks: args.unpack, tenant, origin, count, received: 0, state };
+    let mut printer = Printer { output, format, tenant, origin, count, received: 0, state };
     let mut updates = pin!(updates(subscription));
     let printing = stdout::while_read(printer.print(&mut updates));
     match args.timeout {
@@ -115,8 +115,6 @@ impl StateReport {
 struct Printer<W> {
     output: W,
     format: Format,
-    /// Whether each event of a pack counts as a message.
-    unpacks: bool,
     tenant: TenantId,
     /// The identity of the daemons.
     origin: Option<SpiffeId>,
@@ -144,7 +142,7 @@ impl<W: AsyncWrite + Unpin> Printer<W> {
 
     async fn print_event(&mut self, event: Event) -> Result<(), CliError> {
         match event {
-            Event::Message(message) => self.print_message(message).await?,
+            Event::Message(message) => self.print_message(&message).await?,
             Event::Gap { missed, topic } => match self.format.gap(missed, topic.as_ref()) {
                 Some(text) => self.write(&text).await?,
                 None => {
@@ -158,23 +156,16 @@ impl<W: AsyncWrite + Unpin> Printer<W> {
         Ok(())
     }
 
-    async fn print_message(&mut self, message: ReceivedMessage) -> Result<(), CliError> {
-        if self.unpacks
-            && let Some(events) = pack::events(&message)
+    async fn print_message(&mut self, message: &ReceivedMessage) -> Result<(), CliError> {
+        let mut events = message.events();
+        while self.wants_more()
+            && let Some(event) = events.next()
         {
-            let origin = self.origin.clone();
-            for text in self.format.events(self.tenant, origin.as_ref(), &message, events) {
-                if !self.wants_more() {
-                    break;
-                }
-                self.received += 1;
-                self.write(&text).await?;
-            }
-            return Ok(());
+            self.received += 1;
+            let text = self.format.event(self.tenant, self.origin.as_ref(), &event);
+            self.write(&text).await?;
         }
-        self.received += 1;
-        let text = self.format.message(self.tenant, self.origin.as_ref(), message);
-        self.write(&text).await
+        Ok(())
     }
 
     fn wants_more(&self) -> bool {

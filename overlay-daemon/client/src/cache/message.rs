@@ -1,11 +1,11 @@
 //! The messages on a cache's topic.
 
+use overlay_protocol::pack::CONTENT_TYPE as PACK;
 use serde_json::Value;
 
 use crate::cache_registry::Invalidation;
 
 pub(super) const JSON: &str = "application/json";
-const PACK: &str = "application/vnd.rustyonions.overlay.pack+json";
 const HEARTBEAT: &str = "application/vnd.rustyonions.overlay.heartbeat+json";
 const CLOUD_EVENT: &str = "application/cloudevents+json";
 /// The message that empties all caches.

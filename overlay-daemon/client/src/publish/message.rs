@@ -18,6 +18,16 @@ use crate::error::PublishError;
 pub struct Headers(BTreeMap<String, String>);
 
 impl Headers {
+    /// The header that names a message which its publisher may send twice: 64 hexadecimal digits. Publishers choose it, so
+    /// another one who may publish on the topic can choose the same.
+    pub const EVENT_ID: &str = "event-id";
+
+    /// The header [`Self::EVENT_ID`], if it is valid. A sidecar sets it for a request with an `Idempotency-Key`.
+    #[must_use]
+    pub fn event_id(&self) -> Option<&str> {
+        self.get(Self::EVENT_ID).filter(|id| id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    }
+
     /// The value of a header.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {

@@ -23,7 +23,7 @@ pub trait Feed {
     /// Locks its buffer.
     fn buffer(&self) -> impl DerefMut<Target = SharedBuffer<Self::Body, Self::Error>>;
 
-    /// A reader has begun to wait. A replay is received only while [one does](SharedBuffer::has_demand).
+    /// A reader has begun to wait. A replay is received only while [one does](SharedBuffer::has_demand), and a little beyond.
     fn handle_demand(&self);
 
     /// Newer live feeds have taken its place, and its buffer is closed. Its session must end now, although it has readers.

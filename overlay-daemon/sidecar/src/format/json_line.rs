@@ -118,6 +118,11 @@ impl<'a> ObjectWriter<'a> {
         self.line.push_str(unfinished.strip_prefix('{').unwrap_or(unfinished));
     }
 
+    /// The bytes that are written so far.
+    pub(crate) fn written_bytes(&self) -> usize {
+        self.line.len()
+    }
+
     pub(crate) fn finish(self) {
         self.line.push('}');
     }
@@ -147,7 +152,8 @@ impl<'a> ObjectWriter<'a> {
 }
 
 /// Makes one line of a text that is JSON already.
-pub(crate) fn of_json(mut json: Cow<'_, str>) -> Cow<'_, str> {
+#[must_use]
+pub fn of_json(mut json: Cow<'_, str>) -> Cow<'_, str> {
     if json.is_ascii() && memchr::memchr2(b'\n', b'\r', json.as_bytes()).is_none() {
         return json;
     }

@@ -18,7 +18,7 @@ fn expired() -> Result<Event, SubscribeError> {
 
 fn printer(output: &mut Vec<u8>, format: Format, count: Option<u64>, state: bool) -> Printer<&mut Vec<u8>> {
     let state = StateReport::new(state);
-    Printer { output, format, unpacks: false, tenant: TenantId(0), origin: None, count, received: 0, state }
+    Printer { output, format, tenant: TenantId(0), origin: None, count, received: 0, state }
 }
 
 /// Returns what was written to standard output, and the result.

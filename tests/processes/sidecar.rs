@@ -17,6 +17,7 @@ use ureq::{Agent, Body};
 use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 
 mod balancers;
+mod calls;
 mod connections;
 mod copy;
 mod credentials;
@@ -29,6 +30,7 @@ mod large_values;
 mod memory;
 mod metrics;
 mod objects;
+mod packs;
 mod permissions;
 mod proxies;
 mod publishing;
@@ -215,22 +217,8 @@ fn has_the_requests_of_the_manual(document: &Value) -> Result<()> {
             checked += 1;
         }
     }
-    ensure!(checked >= 21, "only {checked} requests were found in the manual");
+    ensure!(checked >= 22, "only {checked} requests were found in the manual");
     Ok(())
-}
-
-/// The sidecar passes a pack on as one event, with the content type by which subscribers recognise it.
-fn packs_are_as_documented(target: &Target, token: (&str, &str), document: &Value) -> Result<()> {
-    const PACK: &str = "application/vnd.rustyonions.overlay.pack+json";
-    let body = &document["paths"]["/topics/{topic}"]["post"]["requestBody"]["content"][PACK];
-    ensure!(body["schema"]["$ref"] == "#/components/schemas/Pack", "openapi.json lacks packs");
-    let events =
-        target.sidecar.send("GET", "/messages?topic=packs", "", &[token, ("accept", "application/x-ndjson")])?;
-    target.sidecar.send("POST", "/topics/packs", r#"[{"order": 7}, [8]]"#, &[token, ("content-type", PACK)])?;
-    let line = BufReader::new(events.into_body().into_reader()).lines().next().context("no event")??;
-    let event: Value = serde_json::from_str(&line)?;
-    ensure!(event["datacontenttype"] == PACK && event["data"] == json!([{"order": 7}, [8]]), "{event}");
-    validate(document, "Pack", &event["data"])
 }
 
 /// P-4: no request but those for health and documentation works without a token.
@@ -243,7 +231,6 @@ fn every_answer_is_as_documented(profile: Profile) -> Result<()> {
     let bodies = &document["paths"]["/topics/{topic}"]["post"]["requestBody"]["content"];
     ensure!(bodies["application/octet-stream"]["schema"].is_object(), "{bodies}");
     has_the_requests_of_the_manual(&document)?;
-    packs_are_as_documented(&target, token, &document)?;
     let large = "x".repeat((1 << 20) + 1);
     for (operation, method, path, body, headers, status) in [
         ("/healthz", "GET", "/healthz", "", &[][..], 200),
@@ -257,7 +244,11 @@ fn every_answer_is_as_documented(profile: Profile) -> Result<()> {
         ("/topics/{topic}", "POST", "/topics/news", "hello", &[("authorization", "Bearer a.b.c")], 401),
         ("/topics/{topic}", "POST", "/topics/news", "hello", &[("authorization", "Basic YTpi")], 401),
         ("/topics/{topic}", "POST", "/topics/news", &large, &[token], 413),
+        ("/calls", "POST", "/calls", "", &[], 401),
+        ("/calls", "POST", "/calls", "GET /values/a\n", &[token], 400),
+        ("/calls", "POST", "/calls", &large[..65_537], &[token], 413),
         ("/messages", "GET", "/messages", "", &[token], 400),
+        ("/messages", "GET", "/messages?topic=news", "", &[token, ("overlay-packs", "true")], 400),
         ("/messages", "GET", "/messages?topic=news", "", &[], 401),
         ("/messages", "GET", "/messages?topic=news&since=1", "", &[token], 400),
         ("/messages", "GET", "/messages?topic=news", "", &[token, ("last-event-id", "x")], 400),

@@ -57,7 +57,17 @@ pub(super) fn max_bytes(request: &Request, too_large: &str) -> Result<usize, Pro
 
 /// Reads a body of at most 1 MiB. `too_large` says what that limit means for this request.
 pub(super) async fn read(budget: &Budget, request: Request, too_large: &str) -> Result<Bytes, Problem> {
-    let max_bytes = max_bytes(&request, too_large)?;
+    read_within(budget, request, MAX_MESSAGE_BYTES, too_large).await
+}
+
+/// Reads a body of at most `limit` bytes, which is at most 1 MiB.
+pub(super) async fn read_within(
+    budget: &Budget,
+    request: Request,
+    limit: usize,
+    too_large: &str,
+) -> Result<Bytes, Problem> {
+    let max_bytes = size_within(&request, limit, too_large)?;
     if request.body().size_hint().upper().is_none() {
         let (mut body, counted) = read_parts(budget, request, Vec::new(), max_bytes, too_large).await?;
         body.shrink_to_fit();

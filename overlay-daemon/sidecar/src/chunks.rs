@@ -33,6 +33,11 @@ impl Chunks {
         Self { complete: Vec::new(), open: Vec::new(), own_bytes: 0, max_bytes }
     }
 
+    /// About so many bytes may they have.
+    pub(super) fn max_bytes(&self) -> usize {
+        self.max_bytes
+    }
+
     /// The chunk to which small parts are added.
     pub(super) fn open(&mut self) -> &mut Vec<u8> {
         if self.open.is_empty() {

@@ -1,5 +1,6 @@
 //! Writes the events of a subscription as server-sent events, or as lines of JSON.
 
+use std::fmt::Display;
 use std::io::Write;
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use overlay_protocol::subscriber::{Doubt, Position};
 use serde_json::{Value, json};
 
 use super::chunks::Chunks;
-use super::event::{self, Line, Notice, POSITION, Unescaped};
+use super::event::{self, EventData, Line, Notice, POSITION, Unescaped, Unpacked};
 use super::feed::Item;
 use super::problem::Problem;
 use crate::format::content_type::{JSON_LINES, essence};
@@ -17,6 +18,8 @@ use crate::format::json_line;
 
 const EVENT_STREAM: &str = "text/event-stream";
 const JSON: &str = "application/json";
+/// JSON takes at most so many bytes for one byte of text.
+const MAX_ESCAPE_BYTES: usize = 6;
 
 fn names(accept: &str, wanted: &[&str]) -> bool {
     accept.split(',').any(|part| wanted.contains(&essence(part).as_str()))
@@ -51,6 +54,15 @@ pub(super) struct Framing {
     notices: u64,
     /// What is left of a message that is written in pieces.
     unfinished: Option<Box<Unescaped>>,
+    /// The pack that has begun, until its last event begins.
+    pack: Option<Box<OpenPack>>,
+}
+
+#[derive(Debug)]
+struct OpenPack {
+    events: Unpacked,
+    /// The position of all its events but the last. Whoever resumes there gets the whole pack again.
+    position_before: String,
 }
 
 impl Framing {
@@ -62,7 +74,7 @@ impl Framing {
             None if !is_lines => Positions::Ids,
             Some(false) | None => Positions::Never,
         };
-        Self { is_lines, positions, notices: 0, unfinished: None }
+        Self { is_lines, positions, notices: 0, unfinished: None, pack: None }
     }
 
     pub(super) fn content_type(&self) -> &'static str {
@@ -112,6 +124,14 @@ impl Framing {
         }
     }
 
+    /// Begins to write the events of a pack, which lies between the two positions.
+    pub(super) fn pack(&mut self, events: Unpacked, before: &Position, after: &Position, chunks: &mut Chunks) {
+        if !events.is_finished() {
+            self.pack = Some(Box::new(OpenPack { events, position_before: before.to_string() }));
+            self.resume(after, chunks);
+        }
+    }
+
     /// The problem is the data. Its members are attributes too, so that the event can be read as a problem.
     pub(super) fn error(&mut self, problem: &Problem, position: &Position, chunks: &mut Chunks) {
         let mut members = json!(problem);
@@ -140,24 +160,56 @@ impl Framing {
 
     /// Whether a message has begun. Nothing but [`Self::resume`] may be called then.
     pub(super) fn is_within_message(&self) -> bool {
-        self.unfinished.is_some()
+        self.unfinished.is_some() || self.pack.is_some()
     }
 
-    /// Adds about `bytes` of the message that has begun, and which leads to `position`.
-    pub(super) fn resume(&mut self, bytes: usize, position: &Position, chunks: &mut Chunks) {
-        if self.unfinished.as_mut().is_some_and(|rest| rest.write_piece(bytes, chunks.open())) {
-            self.unfinished = None;
-            self.end(position, chunks);
+    /// The memory that it takes within a message.
+    pub(super) fn own_bytes(&self) -> usize {
+        self.pack.as_ref().map_or(0, |pack| pack.events.own_bytes() + pack.position_before.capacity())
+    }
+
+    /// Adds more of the message that has begun, and which leads to `position`, until `chunks` are full.
+    pub(super) fn resume(&mut self, position: &Position, chunks: &mut Chunks) {
+        while self.is_within_message() {
+            match &mut self.unfinished {
+                Some(rest) => {
+                    let bytes = chunks.max_bytes() / MAX_ESCAPE_BYTES;
+                    if rest.write_piece(bytes, chunks.open()) {
+                        self.unfinished = None;
+                        self.end(position, chunks);
+                    }
+                }
+                None => self.begin_packed_event(position, chunks),
+            }
+            if chunks.is_full() {
+                break;
+            }
+        }
+    }
+
+    fn begin_packed_event(&mut self, position: &Position, chunks: &mut Chunks) {
+        let Some(mut pack) = self.pack.take() else { return };
+        let (index, data) = pack.events.take_next();
+        let is_last = pack.events.is_finished();
+        let event_position: &dyn Display = if is_last { position } else { &pack.position_before };
+        self.begin("data: ", event_position, chunks);
+        pack.events.write_attributes(index, chunks.open());
+        if !is_last {
+            self.pack = Some(pack);
+        }
+        match data {
+            EventData::Escaped(json) => {
+                chunks.push(json);
+                self.end(position, chunks);
+            }
+            EventData::Unescaped(json) => self.unfinished = Some(Box::new(json)),
         }
     }
 
     /// Adds the position to a JSON object. In a server-sent event, `fields` stand before the object.
     pub(super) fn frame(&mut self, fields: &str, line: Line, position: &Position, chunks: &mut Chunks) {
         let Line { mut json, unescaped, .. } = line;
-        if !self.is_lines {
-            // Writing to a vector cannot fail.
-            let _ = write!(chunks.open(), "id: {position}\n{fields}");
-        }
+        self.begin(fields, position, chunks);
         if let Some(unescaped) = unescaped {
             self.unfinished = Some(Box::new(Arc::unwrap_or_clone(unescaped)));
             return chunks.push(json);
@@ -167,9 +219,20 @@ impl Framing {
         self.end(position, chunks);
     }
 
-    /// Closes the object, and ends its event.
+    fn begin(&self, fields: &str, position: &dyn Display, chunks: &mut Chunks) {
+        if !self.is_lines {
+            // Writing to a vector cannot fail.
+            let _ = write!(chunks.open(), "id: {position}\n{fields}");
+        }
+    }
+
+    /// Closes the object, and ends its event. Its message leads to `position`.
     fn end(&self, position: &Position, chunks: &mut Chunks) {
         if self.is_lines {
+            let position: &dyn Display = match &self.pack {
+                Some(pack) => &pack.position_before,
+                None => position,
+            };
             let _ = writeln!(chunks.open(), ",\"{POSITION}\":\"{position}\"}}");
         } else {
             chunks.open().extend_from_slice(b"}\n\n");

@@ -13,6 +13,7 @@
 //! | `GET /messages?topic=TOPIC`, `POST /messages` | `subscribe` |
 //! | `PUT /objects`; `GET`, `HEAD`, `PATCH` and `DELETE /objects/NAME` | `objects` |
 //! | `/values`, `/values/KEY` and `/versions` | `values` |
+//! | `POST /calls` | `calls` |
 //! | `GET /session` | `session` |
 //! | `GET /readyz` | `readiness` |
 //! | `GET /healthz`, `GET /openapi.json` | `routes` |
@@ -59,6 +60,7 @@ mod subscribe;
 mod object_turns;
 mod objects;
 mod values;
+mod calls;
 mod caches;
 mod session_health;
 mod session;

@@ -5,6 +5,7 @@
 //! | connections, with what the kernel holds for their responses | the HTTP server |
 //! | requests that have no answer yet, with what the kernel holds of their bodies | [`Requests`] |
 //! | bodies that have been read | `bodies`, `values::bulk` |
+//! | shared calls and their answers | `calls` |
 //! | parts of responses that wait to be written | `outbox` |
 //! | subscriptions and their flows, watches, long polls | `subscriptions`, `feed::reader` |
 //! | feeds, their messages and their flows | `feed::upstream`, `feed::session_memory` |
@@ -19,7 +20,7 @@
 //! | Step | Takes at most | From |
 //! | --- | --- | --- |
 //! | publishing or rendering a message | three times its size, and its attributes | the reserve of [`STEP_BYTES`] |
-//! | reading a head; rendering a value | `STEP_BYTES` | the reserve |
+//! | reading a head or shared calls; rendering a value, or a part of a pack's events | `STEP_BYTES` | the reserve |
 //! | reading the form of a subscription | see `Parameters::bytes_to_parse` | the reserve, and then the budget |
 //! | reading many values | see `Input::bytes_to_load` | the budget |
 //!

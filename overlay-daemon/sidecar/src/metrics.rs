@@ -205,6 +205,8 @@ impl Metrics {
             101 | 200..=399 => ok,
             // That a key is absent is an answer.
             404 if route == "values" => ok,
+            // A shared call of a large value is repeated alone.
+            421 => ok,
             401 | 403 => denied,
             429 => throttled,
             500.. => unavailable,

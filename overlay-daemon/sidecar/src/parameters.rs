@@ -24,6 +24,13 @@ const NOT_UTF8: &str = "a topic is not percent-encoded UTF-8, and gets no messag
 /// Users of MQTT and NATS mean a wildcard, but Socket.IO has such names.
 const NO_WILDCARD: &str = "'#', '>' and '+' are no wildcards here, and match only themselves: end a prefix with '*'. For example, write a.* in place of a.>";
 
+/// How a subscriber gets a pack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Packs {
+    Unpacked,
+    Whole,
+}
+
 /// The parameters of a subscription.
 #[derive(Debug)]
 pub(super) struct Parameters {
@@ -32,6 +39,7 @@ pub(super) struct Parameters {
     /// Whether to send events that only have a position. The default depends on the format.
     pub(super) positions: Option<bool>,
     pub(super) heartbeat: Option<Duration>,
+    pub(super) packs: Packs,
     /// Why a topic may not get the messages that the client expects.
     pub(super) warnings: Vec<&'static str>,
 }
@@ -97,6 +105,12 @@ impl Parameters {
             last_event = position("Last-Event-ID", &String::from_utf8_lossy(id.as_bytes()))?.or(last_event);
         }
         let start = last_event.or(after).map_or(start, Start::After);
+        // It is a header, since a sidecar of 0.12 refuses an unknown parameter.
+        let packs = match headers.get("overlay-packs") {
+            None => Packs::Unpacked,
+            Some(value) if value.as_bytes().eq_ignore_ascii_case(b"whole") => Packs::Whole,
+            Some(_) => return Err(Problem::bad_request("the header Overlay-Packs is 'whole', or absent")),
+        };
         let mut warnings = Vec::new();
         if percent_decode(form).decode_utf8().is_err() {
             warnings.push(NOT_UTF8);
@@ -106,7 +120,7 @@ impl Parameters {
         }
         // Most libraries show a program no other kind of heartbeat.
         let positions = positions.or(heartbeat.map(|_| true));
-        Ok(Self { topics: topics.into_iter().collect(), start, positions, heartbeat, warnings })
+        Ok(Self { topics: topics.into_iter().collect(), start, positions, heartbeat, packs, warnings })
     }
 }
 

@@ -195,7 +195,7 @@ pub(super) async fn method_not_allowed(uri: Uri) -> Problem {
         path if path.starts_with("/topics/") => "POST",
         path if path.starts_with("/values/") => "GET, HEAD, PUT or DELETE",
         "/values" => "GET, POST, PUT or DELETE",
-        "/versions" => "POST",
+        "/versions" | "/calls" => "POST",
         _ => "GET",
     };
     Problem::new(StatusCode::METHOD_NOT_ALLOWED, format!("use {method} for {}", excerpt(uri.path())))

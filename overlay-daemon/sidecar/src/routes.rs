@@ -11,26 +11,54 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Router, middleware};
+use futures::FutureExt;
 use overlay_client::ValueError;
 use overlay_service::http::{Routed, Routes, Shortcut};
 use percent_encoding::percent_decode_str;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tower::ServiceExt;
 
 use super::metrics::{self, Metrics};
 use super::problem::{self, Problem};
-use super::{Sidecar, memory, objects, publish, session, subscribe, values, warning};
+use super::{Sidecar, calls, memory, objects, publish, session, subscribe, values, warning};
 
 /// Describes the requests and their answers. `tests/processes` checks it against a running sidecar.
 const OPENAPI: &str = include_str!("openapi.json");
 
 /// Once `drained` is cancelled, requests that have no answer yet get an error.
 pub(super) fn all(sidecar: &Arc<Sidecar>, drained: &CancellationToken) -> Routes {
-    let reads = values::Shortcut::new(Arc::clone(sidecar));
-    let shortcut = FrequentRequests { sidecar: Arc::clone(sidecar), drained: drained.clone(), reads };
-    Routes::with_shortcut(router(Arc::clone(sidecar), drained.clone()), shortcut)
-        .with_budget(Arc::clone(&sidecar.budget))
+    let shortcut = || FrequentRequests {
+        sidecar: Arc::clone(sidecar),
+        drained: drained.clone(),
+        reads: values::Shortcut::new(Arc::clone(sidecar)),
+    };
+    let router_with = |more| router(Arc::clone(sidecar), drained.clone(), more);
+    let single = Arc::new(SingleRoutes { shortcut: shortcut(), router: router_with(Router::new()) });
+    let share = async move |request: Request| calls::share(&single.shortcut.sidecar.budget, &single, request).await;
+    let router = router_with(Router::new().route("/calls", post(share)));
+    Routes::with_shortcut(router, shortcut()).with_budget(Arc::clone(&sidecar.budget))
+}
+
+/// All routes but `/calls`, which passes its calls on to these.
+struct SingleRoutes {
+    shortcut: FrequentRequests,
+    router: Router,
+}
+
+impl calls::SingleRequests for SingleRoutes {
+    fn answer_at_once(&self, request: &Parts) -> Option<Response> {
+        self.shortcut.answer(request)
+    }
+
+    async fn answer(&self, request: Request) -> Response {
+        let answering = match self.shortcut.begin(request) {
+            Routed::Shortcut(answering) => answering,
+            Routed::Router(request) => Box::pin(self.router.clone().oneshot(request).map(IntoResponse::into_response)),
+        };
+        answering.await
+    }
 }
 
 /// Answers reads of values and publications as the router would.
@@ -122,7 +150,8 @@ async fn check_readiness(State(sidecar): State<Arc<Sidecar>>) -> Result<&'static
     sidecar.readiness.check()
 }
 
-fn router(sidecar: Arc<Sidecar>, drained: CancellationToken) -> Router {
+/// The `more` routes are admitted like the others, and see to the sidecar's stop themselves.
+fn router(sidecar: Arc<Sidecar>, drained: CancellationToken, more: Router<Arc<Sidecar>>) -> Router {
     let ignore_query = || middleware::from_fn(warning::ignore_query);
     Router::new()
         .route("/topics/{*topic}", post(publish::route))
@@ -139,6 +168,7 @@ fn router(sidecar: Arc<Sidecar>, drained: CancellationToken) -> Router {
         .route("/messages", get(subscribe::subscribe).post(subscribe::subscribe))
         .route("/values", get(values::list_or_watch))
         .route("/session", get(session::open))
+        .merge(more)
         // Not for probes.
         .route_layer(middleware::from_fn_with_state(Arc::clone(&sidecar), admit))
         .route("/healthz", get(async || "ok\n"))

@@ -9,6 +9,7 @@ use axum::http::header::ACCEPT;
 use axum::http::{HeaderMap, Method};
 use axum::response::{IntoResponse, Response};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use overlay_protocol::subscriber::Position;
 use overlay_sync::CountedBytes;
 use tokio::task::yield_now;
 
@@ -16,20 +17,19 @@ use super::Sidecar;
 use super::authorization::BearerToken;
 use super::bodies;
 use super::chunks::Chunks;
-use super::feed::{Next, Reader};
+use super::event::Unpacked;
+use super::feed::{Item, Next, Reader};
 use super::framing::Framing;
 use super::heartbeat::{Heartbeat, Waited};
 use super::memory;
 use super::metrics::OpenSubscription;
 use super::outbox::Outbox;
-use super::parameters::Parameters;
+use super::parameters::{Packs, Parameters};
 use super::problem::Problem;
 use super::readiness::Member;
 use super::subscriptions::Permit;
 use super::warning;
 
-/// JSON takes at most so many bytes for one byte of text.
-const MAX_ESCAPE_BYTES: usize = 6;
 const HOW_TO_PUBLISH: &str = "POST /messages subscribes, and its body is a form. To publish, use POST /topics/TOPIC";
 const FORM_TOO_LARGE: &str = "the parameters of a subscription have at most 1 MiB: name prefixes such as orders.*, or open several subscriptions";
 
@@ -47,7 +47,7 @@ pub(super) async fn subscribe(
         form = [&form[..], b"&", body.trim_ascii_end()].concat();
     }
     memory::check_step(&sidecar.budget, form.len() + Parameters::bytes_to_parse(&form))?;
-    let Parameters { topics, start, positions, heartbeat, warnings } = match Parameters::parse(&form, &headers) {
+    let Parameters { topics, start, positions, heartbeat, packs, warnings } = match Parameters::parse(&form, &headers) {
         Err(problem) if is_post => return Err(problem.with_advice(HOW_TO_PUBLISH)),
         parsed => parsed?,
     };
@@ -76,12 +76,14 @@ pub(super) async fn subscribe(
     let metrics = OpenSubscription::new(Arc::clone(&sidecar.metrics));
     let readiness = Member::new(Arc::clone(&sidecar.readiness), doubt);
     let outbox = Outbox::new(&sidecar.budget, &own_memory);
-    let flows_memory = own_memory.count(0);
+    let memory = own_memory.count(0);
     let events = Box::new(Events {
         metrics,
         readiness,
         reader,
-        flows_memory,
+        position,
+        packs,
+        memory,
         framing,
         heartbeat,
         outbox,
@@ -107,7 +109,11 @@ enum Stage {
 /// The body of a response.
 struct Events {
     reader: Reader,
-    flows_memory: CountedBytes,
+    /// The position after the last thing that was written, or that has begun.
+    position: Position,
+    packs: Packs,
+    /// That of the reader's flows, and of a pack that has begun.
+    memory: CountedBytes,
     framing: Framing,
     heartbeat: Heartbeat,
     outbox: Outbox,
@@ -131,19 +137,18 @@ impl Events {
             }
         }
         self.outbox.ready().await;
-        if self.framing.is_within_message() {
-            let mut chunks = Chunks::default();
-            self.framing.resume(self.outbox.part_bytes() / MAX_ESCAPE_BYTES, &self.reader.position(), &mut chunks);
-            return Some((Ok(chunks.finish_in(&self.outbox)), self));
-        }
-        let next = self.heartbeat.wait(self.reader.next()).await;
+        let next =
+            if self.framing.is_within_message() { None } else { Some(self.heartbeat.wait(self.reader.next()).await) };
         let mut chunks = Chunks::within(self.outbox.part_bytes());
-        self.write(next, &mut chunks);
+        match next {
+            Some(next) => self.write(next, &mut chunks),
+            None => self.framing.resume(&self.position, &mut chunks),
+        }
         while self.may_batch() && !chunks.is_full() {
             let Some(next) = self.reader.next().now_or_never() else { break };
             self.write(Waited::Ready(next), &mut chunks);
         }
-        self.flows_memory.set(self.reader.flow_bytes());
+        self.memory.set(self.reader.flow_bytes() + self.framing.own_bytes());
         Some((Ok(chunks.finish_in(&self.outbox)), self))
     }
 
@@ -152,7 +157,8 @@ impl Events {
     }
 
     fn write(&mut self, next: Waited<Result<Next, Problem>>, chunks: &mut Chunks) {
-        let position = &self.reader.position();
+        let position_before = std::mem::replace(&mut self.position, self.reader.position());
+        let position = &self.position;
         let doubt = self.reader.doubt();
         match next {
             Waited::Ready(Ok(Next::Doubt)) => {
@@ -161,7 +167,14 @@ impl Events {
             }
             Waited::Ready(Ok(Next::Item(item))) => {
                 self.metrics.count(&item);
-                self.framing.item(item, position, chunks);
+                if self.packs == Packs::Unpacked
+                    && let Item::Message { body, .. } = &item
+                    && let Some(events) = Unpacked::of(body)
+                {
+                    self.framing.pack(events, &position_before, position, chunks);
+                } else {
+                    self.framing.item(item, position, chunks);
+                }
             }
             Waited::Ready(Err(problem)) => {
                 self.framing.error(&problem, position, chunks);

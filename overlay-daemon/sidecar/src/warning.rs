@@ -7,7 +7,7 @@ use axum::response::Response;
 
 use super::parameters::IGNORED;
 
-const HEADER: HeaderName = HeaderName::from_static("overlay-warning");
+pub(super) const HEADER: HeaderName = HeaderName::from_static("overlay-warning");
 
 /// Adds an `Overlay-Warning`. Its text is fixed, so nothing of a request becomes a header.
 pub(super) fn add(response: &mut Response, warning: Option<&'static str>) {

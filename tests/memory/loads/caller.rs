@@ -85,7 +85,7 @@ impl Caller {
 
     /// Whether it has a response that goes on.
     pub(super) fn is_streaming(&self) -> bool {
-        !self.has_ended && self.answer.starts_with(b"HTTP/1.1 200") && self.has_in_answer("x-accel-buffering")
+        !self.has_ended && self.answer.starts_with(b"HTTP/1.1 200") && self.has_in_answer("no-transform")
     }
 
     pub(super) fn has_published_news(&self) -> bool {

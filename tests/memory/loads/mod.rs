@@ -25,6 +25,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::container::Container;
+use crate::exchange::Exchange;
 use crate::programs::{Sidecar, large_daemon};
 use crate::sessions::Dialer;
 use crate::sidecar::{DEFAULT_LIMIT, SMALL_LIMIT};
@@ -36,6 +37,7 @@ use shapes::Shape;
 use subscriber::Subscriber;
 
 const MESSAGE_BYTES: usize = 1_040_000;
+const PACKED_EVENTS: usize = 5_000;
 /// Only `/values` takes a body of this size and looks into it.
 const VALUES_BYTES: usize = 16_000_000;
 /// A load is over when its clients have hardly moved, and the sidecar has hardly grown, for so long.
@@ -138,6 +140,7 @@ impl Site<'_> {
             ("query", "topic", &own_topic),
             ("query", "since", "1h"),
             ("header", "Idempotency-Key", NUMBER),
+            ("header", "Overlay-Packs", "whole"),
             ("path", "name", &object_name),
             ("query", "ttl", "2h"),
             ("path", "key", "k/text"),
@@ -154,6 +157,17 @@ impl Site<'_> {
     /// Sets a value that is six times as long in JSON.
     fn set_text(&self, control_character: u8) -> Result<()> {
         self.writer.insist("PUT /values/k/text", &vec![control_character; 60_000].into()).map(drop)
+    }
+
+    /// Publishes a pack that is a hundred times as long when it is unpacked.
+    fn publish_pack(&self) -> Result<()> {
+        let pack = format!("[{}1]", "1,".repeat(PACKED_EVENTS - 1));
+        let headers = format!("Content-Type: {}\r\n", shapes::PACK);
+        let mut publishing =
+            self.writer.begin_as(&self.writer.token, "POST /topics/news", &headers, pack.into(), Vec::new())?;
+        pace::promptly_until("the pack's answer", slice::from_mut(&mut publishing), Exchange::has_ended)?;
+        ensure!(publishing.is_admitted(), "the pack was refused: {:?}", publishing.cause());
+        Ok(())
     }
 
     /// Returns the number of loads.
@@ -253,6 +267,7 @@ impl Site<'_> {
         if self.mesh == Mesh::Up && crowd.iter().any(Caller::is_streaming) {
             self.set_text(2)?;
             self.writer.insist("POST /topics/news", &vec![1; MESSAGE_BYTES].into())?;
+            self.publish_pack()?;
             self.advance(&mut crowd, &mut subscriber, |crowd| crowd.iter().all(Caller::has_ended))?;
         }
         crowd.iter().try_for_each(Caller::check)?;

@@ -8,7 +8,7 @@ use fastrand::Rng;
 use overlay_tests::programs::repository;
 use serde_json::Value;
 
-use super::shapes::Shape;
+use super::shapes::{CALLS, Shape, call};
 
 const DOCUMENT: &str = "overlay-daemon/sidecar/src/openapi.json";
 /// A head has at most 64 KiB.
@@ -139,9 +139,13 @@ impl Operation {
     fn small_request(&self, chosen: Option<(&Parameter, &str)>) -> Request {
         let media_type = self.media_types.first().map(String::as_str);
         let body = match media_type {
-            None => "",
-            Some("application/x-www-form-urlencoded") => "topic=news",
-            Some(_) => r#"{"k/new":1}"#,
+            None => String::new(),
+            Some("application/x-www-form-urlencoded") => "topic=news".to_owned(),
+            Some(CALLS) => {
+                let calls = [("GET", "/values/flag"), ("PUT", "/values/k/new"), ("POST", "/topics/shared")];
+                calls.map(|(method, path)| call(method, path, "", "")).concat()
+            }
+            Some(_) => r#"{"k/new":1}"#.to_owned(),
         };
         self.request(chosen, media_type, body.into())
     }

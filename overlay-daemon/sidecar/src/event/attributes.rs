@@ -11,9 +11,6 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::format::json_line::ObjectWriter;
 
-/// The header of a message that names its event, if the publisher may send it twice: 64 hexadecimal digits. Publishers
-/// choose it, so another one who may publish on the topic can choose the same.
-pub(super) const EVENT_ID: &str = "event-id";
 /// The attribute that says where a subscription goes on after an event.
 pub(crate) const POSITION: &str = "overlayposition";
 /// Precedes the name of an attribute in the headers of requests and messages.

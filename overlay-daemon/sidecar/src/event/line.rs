@@ -18,6 +18,17 @@ pub(crate) struct Line {
     pub(crate) unescaped: Option<Arc<Unescaped>>,
     /// The memory that both take.
     pub(crate) bytes: usize,
+    /// None unless the message is a pack.
+    pub(super) pack: Option<PackLayout>,
+}
+
+/// The offsets in a pack's [`Line::json`] at which the lines of its events differ from it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct PackLayout {
+    /// That of the id's closing quote.
+    pub(super) id_end: usize,
+    /// That of the array in `data`.
+    pub(super) array_start: usize,
 }
 
 /// The value of an event's last member, or what is left of it. The object's closing brace follows.
@@ -45,7 +56,7 @@ impl Line {
 
 impl From<Bytes> for Line {
     fn from(json: Bytes) -> Self {
-        Self { bytes: json.len(), json, unescaped: None }
+        Self { bytes: json.len(), json, unescaped: None, pack: None }
     }
 }
 

@@ -9,6 +9,7 @@ mod structured;
 mod headers;
 mod request;
 mod line;
+mod unpack;
 mod render;
 
 pub(super) use attributes::{Notice, POSITION};
@@ -17,6 +18,7 @@ pub(super) use headers::{MAX_HEADERS_BYTES, MAX_NAMED_HEADERS_BYTES};
 pub(super) use line::{Line, Unescaped};
 pub(super) use render::{Renderer, notice};
 pub(super) use request::Publication;
+pub(super) use unpack::{EventData, Unpacked};
 
 #[cfg(test)]
 mod tests;

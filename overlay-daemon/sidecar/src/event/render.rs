@@ -7,13 +7,14 @@ use bytes::Bytes;
 use overlay_client::{Headers, ReceivedMessage, Topic};
 use overlay_protocol::application::ApplicationName;
 use overlay_protocol::message::{Envelope, MessageId};
+use overlay_protocol::pack;
 
-use super::attributes::{self, Attribute, Attributes, CARRIED, EVENT_ID, Notice, POSITION};
+use super::attributes::{self, Attribute, Attributes, CARRIED, Notice, POSITION};
 use super::data::{CONTENT_TYPE, Data, OctetStream, content_type};
-use super::line::{Line, Unescaped};
+use super::line::{Line, PackLayout, Unescaped};
 use super::structured;
 use crate::format::content_type::{Form, essence};
-use crate::format::json_line::ObjectWriter;
+use crate::format::json_line::{ObjectWriter, Syntax};
 use crate::format::portable_json;
 use crate::format::readable::without_bom;
 use crate::format::time::rfc3339;
@@ -85,6 +86,13 @@ impl WrittenAttributes {
     }
 }
 
+/// What belongs to a line besides its text.
+struct WrittenLine {
+    /// The data that is left to write, and the memory that it takes.
+    unescaped: Option<(Arc<Unescaped>, usize)>,
+    pack: Option<PackLayout>,
+}
+
 /// Writes the messages of one feed. It keeps the headers, the attributes and the time of the last one, since the next often
 /// has the same.
 pub(crate) struct Renderer {
@@ -114,18 +122,17 @@ impl Renderer {
             self.time_ms = message.origin.time_ms;
             self.time = rfc3339(self.time_ms);
         }
-        let unescaped = self.write_line(message, id);
+        let WrittenLine { unescaped, pack } = self.write_line(message, id);
         if unescaped.is_none() && self.line.capacity() <= MAX_KEPT_BYTES {
-            return Bytes::copy_from_slice(self.line.as_bytes()).into();
+            return Line { pack, ..Bytes::copy_from_slice(self.line.as_bytes()).into() };
         }
         self.written = None;
         let json = std::mem::take(&mut self.line);
         let (unescaped, unescaped_bytes) = unescaped.unzip();
-        Line { bytes: json.capacity() + unescaped_bytes.unwrap_or(0), json: json.into(), unescaped }
+        Line { bytes: json.capacity() + unescaped_bytes.unwrap_or(0), json: json.into(), unescaped, pack }
     }
 
-    /// Returns the data that is left to write, and the memory that it takes.
-    fn write_line(&mut self, message: &ReceivedMessage, id: MessageId) -> Option<(Arc<Unescaped>, usize)> {
+    fn write_line(&mut self, message: &ReceivedMessage, id: MessageId) -> WrittenLine {
         let topic = &message.envelope.topic;
         let (attributes, data) = self.attributes_and_data(&message.payload, topic.as_str());
         self.written.take_if(|written| written.topic != *topic || written.attributes != attributes);
@@ -133,18 +140,21 @@ impl Renderer {
         let WrittenAttributes { attributes, members, .. } =
             self.written.get_or_insert_with(|| WrittenAttributes::new(attributes, topic, application));
         let hash = blake3::Hash::from(id.0).to_hex();
-        let id = self.parsed.headers.get(EVENT_ID).filter(|id| is_id(id)).unwrap_or(&hash);
+        let id = self.parsed.headers.event_id().unwrap_or(&hash);
 
         let mut event = ObjectWriter::new(&mut self.line);
         event.text("specversion", text_or(attributes, "specversion", "1.0"));
         event.text("id", text_or(attributes, "id", id));
+        let id_end = event.written_bytes() - 1;
         event.members(members);
         if let Some(time) = &self.time
             && !attributes.contains_key("time")
         {
             event.text("time", time);
         }
-        write_data(data, &message.payload, event)
+        let array_start = event.written_bytes() + r#","data":"#.len();
+        let pack = is_pack(attributes, data.as_ref()).then_some(PackLayout { id_end, array_start });
+        WrittenLine { unescaped: write_data(data, &message.payload, event), pack }
     }
 
     fn attributes_and_data<'a>(&self, payload: &'a [u8], topic: &str) -> (Attributes, Option<Data<'a>>) {
@@ -168,6 +178,12 @@ impl Renderer {
         }
         (attributes, data)
     }
+}
+
+/// It decides by the event, as the libraries do.
+fn is_pack(attributes: &Attributes, data: Option<&Data<'_>>) -> bool {
+    let Some(Data { readable: Some((Syntax::Json, json)), .. }) = data else { return false };
+    json.starts_with('[') && content_type(attributes) == Some(pack::CONTENT_TYPE)
 }
 
 /// Ends an event with its data. If that would take more than 2.5 times a large payload, it returns the data unescaped.
@@ -258,8 +274,4 @@ fn text_or<'a>(attributes: &'a Attributes, name: &str, default: &'a str) -> &'a 
 /// The value of a header as that of an attribute, which has no control characters.
 fn attribute(header: &str) -> Attribute {
     Attribute::Text(header.replace(char::is_control, " "))
-}
-
-fn is_id(text: &str) -> bool {
-    text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

@@ -8,7 +8,7 @@ use axum::http::HeaderMap;
 use overlay_client::{Headers, OutgoingMessage, Topic};
 use percent_encoding::percent_decode_str;
 
-use super::attributes::{self, Attributes, CARRIED, EVENT_ID, InvalidEvent, PREFIX, broken_rule};
+use super::attributes::{self, Attributes, CARRIED, InvalidEvent, PREFIX, broken_rule};
 use super::headers::BoundedHeaders;
 use super::structured;
 use crate::format::content_type::essence;
@@ -47,7 +47,7 @@ impl Publication {
         let required = [
             ("content-type", content_type.as_deref()),
             ("content-encoding", encoding.as_deref()),
-            (EVENT_ID, event_id),
+            (Headers::EVENT_ID, event_id),
         ];
         let mut headers = BoundedHeaders::new(required, max_bytes);
         let mut left_out = Vec::new();

@@ -27,10 +27,10 @@ fn message(message: &ReceivedMessage, form: OctetStream) -> String {
 fn text(line: Line) -> String {
     let position = &Position::uncounted(5, None);
     let mut framing = Framing::new("text/event-stream", None);
-    let mut chunks = Chunks::default();
+    let mut chunks = Chunks::within(6_000);
     framing.frame("", line, position, &mut chunks);
     while framing.is_within_message() {
-        framing.resume(1_000, position, &mut chunks);
+        framing.resume(position, &mut chunks);
     }
     let event = String::from_utf8(chunks.finish().concat()).unwrap();
     event.strip_prefix("id: 5\n").unwrap().strip_suffix("\n\n").unwrap().to_owned()

@@ -9,6 +9,7 @@ use std::time::Duration;
 use axum::extract::FromRequestParts;
 use axum::http::Request;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use futures::FutureExt;
 use overlay_client::Client;
 use overlay_client::testing::{ScriptedDaemon, Tripwire, message};
 use overlay_protocol::control::{Follow, LaterOperation, parse};
@@ -247,4 +248,38 @@ async fn a_reader_gets_a_message_that_its_feed_had_before_it_joined() {
     daemon.push(&start, &numbered(1, 3, &message(1, b"repeated"))).await;
     daemon.push(&start, &numbered(1, 4, &message(3, b"last"))).await;
     assert_eq!([next_message(&mut first).await, next_message(&mut second).await], [3, 1]);
+}
+
+/// Opens a replay, whose daemon has these payloads in its log.
+async fn replay_of(test: &Test, payloads: &[Vec<u8>]) -> (Reader, ScriptedDaemon) {
+    let opening = Reader::open(Arc::clone(&test.feeds), token().await, topics("news"), Start::After(exact(1, 0)));
+    let (reader, (mut daemon, start, _)) = tokio::join!(opening, test.accept(Some(Cause::Behind)));
+    for (number, payload) in (1..).zip(payloads) {
+        daemon.push(&start, &numbered(1, number, &message(number, payload))).await;
+    }
+    (reader.unwrap(), daemon)
+}
+
+/// The messages that a reader gets without waiting for its feed, once that feed has done what it can.
+async fn ready_messages(reader: &mut Reader) -> usize {
+    sleep(Duration::from_millis(500)).await;
+    let ready = std::iter::from_fn(|| next_message(reader).now_or_never());
+    ready.count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replay_reads_64_kib_ahead_and_no_further() {
+    let test = Test::new();
+    let (mut reader, _daemon) = replay_of(&test, &vec![vec![b'a'; 10_000]; 10]).await;
+    assert_eq!(next_message(&mut reader).await, 1);
+    assert_eq!(ready_messages(&mut reader).await, 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_that_exceeds_the_read_ahead_waits_for_the_reader() {
+    let test = Test::new();
+    let (mut reader, _daemon) = replay_of(&test, &[10, 10, 65_000].map(|bytes| vec![b'a'; bytes])).await;
+    assert_eq!(next_message(&mut reader).await, 1);
+    assert_eq!(ready_messages(&mut reader).await, 1);
+    assert_eq!(next_message(&mut reader).await, 3);
 }

@@ -28,6 +28,9 @@ const REPLAY_BYTES: usize = 1 << 20;
 /// In a burst, readers get to run after so many bytes: it evicts nothing that they had no chance to read, and each
 /// of them writes several small messages at once.
 const BURST_BYTES: usize = 64 << 10;
+/// A replay reads so far beyond the message that a reader waits for. With the last entry, that fits into
+/// any buffer, so it evicts nothing that the reader has yet to take.
+const READ_AHEAD_BYTES: usize = feeds::MIN_BYTES / 2;
 /// Readers that keep up have taken a message after this time.
 const READERS_TIME: Duration = Duration::from_secs(1);
 /// How often a replay that nobody reads looks whether it must give up its session.
@@ -261,9 +264,15 @@ impl Receiver {
         let mut burst_bytes = 0;
         let mut last_item_at = Instant::now();
         let mut flows_memory = self.sessions.budget.count(0);
+        // What a replay may still add to its buffer without a reader's demand.
+        let mut ahead_bytes = 0_usize;
         loop {
-            if self.start != Start::Now && self.wait_for_demand(&mut turn).await.is_break() {
-                return End::Evicted;
+            let is_ahead = ahead_bytes > 0;
+            if self.start != Start::Now && !is_ahead {
+                if self.wait_for_demand(&mut turn).await.is_break() {
+                    return End::Evicted;
+                }
+                ahead_bytes = READ_AHEAD_BYTES;
             }
             if let Some(replay) = &mut replay
                 && !replay.evict_for_message()
@@ -276,7 +285,7 @@ impl Receiver {
                 _ => subscription.state().repeat.as_ref(),
             };
             let is_large = message.is_some_and(|message| message.payload.len() >= BURST_BYTES);
-            let _step = if is_large { self.sessions.wait_for_large_step().await } else { None };
+            let step = if is_large { self.sessions.wait_for_large_step().await } else { None };
             if let Some(replay) = &mut replay {
                 replay.handle_read();
             }
@@ -289,16 +298,27 @@ impl Receiver {
                 Some(Err(error)) => return End::Failed(error.into()),
                 None => return End::Failed(Problem::unavailable("the subscription has ended")),
             };
+            drop(step);
+            if is_ahead && body_bytes(item.as_ref()) > ahead_bytes {
+                if self.wait_for_demand(&mut turn).await.is_break() {
+                    return End::Evicted;
+                }
+                ahead_bytes = READ_AHEAD_BYTES;
+            }
             if item.is_some() {
                 last_item_at = Instant::now();
             } else if self.sessions.budget.buffer_allowance() < 0 && last_item_at.elapsed() >= READERS_TIME {
                 // A buffer keeps its last message whatever the size. Those of quiet feeds would leave no room for others.
                 self.drop_large_buffer();
             }
-            burst_bytes += self.advance(item, &subscription);
+            let has_item = item.is_some();
+            let added_bytes = self.advance(item, &subscription);
+            burst_bytes += added_bytes;
             if subscription.state().daemon.is_some() {
                 turn.handle_caught_up(self.sessions.clock.now());
             }
+            // Without a backlog, the next message may take long, and a stalled reader would go unnoticed meanwhile.
+            ahead_bytes = if has_item { ahead_bytes.saturating_sub(added_bytes) } else { 0 };
             flows_memory.set(subscription.state().flow_bytes);
             if burst_bytes >= BURST_BYTES {
                 burst_bytes = 0;
@@ -347,8 +367,8 @@ impl Receiver {
     /// Puts the subscription's state into the buffer, after an item or without. Returns the bytes added.
     fn advance(&self, item: Option<Item>, subscription: &Subscription) -> usize {
         let state = subscription.state();
-        let body_bytes = if let Some(Item::Message { body, .. }) = &item { body.bytes } else { 0 };
-        let item = item.map(|item| (item, body_bytes));
+        let bytes = body_bytes(item.as_ref());
+        let item = item.map(|item| (item, bytes));
         let mut buffer = self.state.buffer();
         buffer.limit_growth(self.sessions.budget.buffer_allowance());
         buffer.events.set_daemon(state.daemon);
@@ -383,4 +403,8 @@ impl Receiver {
             body: renderer.message(message, id).counted_in(&self.sessions.budget),
         }
     }
+}
+
+fn body_bytes(item: Option<&Item>) -> usize {
+    if let Some(Item::Message { body, .. }) = item { body.bytes } else { 0 }
 }

@@ -16,17 +16,19 @@ use fastrand::Rng;
 use overlay_client::testing::{ORIGIN, envelope};
 use overlay_client::{Client, ReceivedMessage, TenantId};
 use overlay_protocol::frame::MAX_MESSAGE_BYTES;
+use overlay_protocol::subscriber::Position;
 use overlay_protocol::values::{Entry, Kind, MAX_CONTENT_BYTES};
 
 use crate::authorization::{BearerToken, bearer};
-use crate::event::{MAX_HEADERS_BYTES, OctetStream, Publication, Renderer};
+use crate::chunks::Chunks;
+use crate::event::{MAX_HEADERS_BYTES, OctetStream, Publication, Renderer, Unpacked};
 use crate::format::value_input::{Input, Layout};
 use crate::format::value_json::Encoder;
 use crate::framing::Framing;
 use crate::idempotency::KeyedRequest;
 use crate::memory::STEP_BYTES;
 use crate::parameters::Parameters;
-use crate::{digest, objects, values};
+use crate::{calls, digest, objects, values};
 use shapes::Shape;
 
 const MEDIA_TYPES: [&str; 7] = [
@@ -39,7 +41,7 @@ const MEDIA_TYPES: [&str; 7] = [
     "",
 ];
 /// The headers that the sidecar reads, besides those that a message carries without a look at them.
-const HEADERS: [&str; 19] = [
+const HEADERS: [&str; 20] = [
     "accept",
     "authorization",
     "ce-id",
@@ -52,6 +54,7 @@ const HEADERS: [&str; 19] = [
     "if-none-match",
     "if-range",
     "last-event-id",
+    "overlay-packs",
     "overlay-sender",
     "prefer",
     "range",
@@ -108,6 +111,12 @@ fn publish(headers: &HeaderMap, payload: &Bytes) -> Publication {
     Publication::of(topic, headers, payload.clone(), None, MAX_HEADERS_BYTES)
 }
 
+fn received(media_type: &str, payload: Bytes) -> ReceivedMessage {
+    let mut envelope = envelope(1, payload.len(), [0; 32]);
+    Arc::make_mut(&mut envelope).headers = format!(r#"{{"content-type":"{media_type}"}}"#).into();
+    ReceivedMessage { origin: ORIGIN, envelope, payload }
+}
+
 #[test]
 fn a_message_is_published_and_rendered_within_one_step() {
     let mut rng = rng();
@@ -117,15 +126,57 @@ fn a_message_is_published_and_rendered_within_one_step() {
             let publication = assert_within(STEP_BYTES, &payload, || publish(&headers, &payload));
             assert_short(&publication.warnings);
 
-            let mut envelope = envelope(1, payload.len(), [0; 32]);
-            Arc::make_mut(&mut envelope).headers = format!(r#"{{"content-type":"{media_type}"}}"#).into();
-            let id = envelope.id(TenantId(0));
-            let message = ReceivedMessage { origin: ORIGIN, envelope, payload };
+            let message = received(media_type, payload);
+            let id = message.envelope.id(TenantId(0));
             for form in [OctetStream::Base64, OctetStream::Text] {
                 assert_within(STEP_BYTES, &message.payload, || Renderer::new(form).message(&message, id));
             }
         }
     }
+}
+
+#[test]
+fn each_part_of_an_unpacked_pack_is_a_small_step() {
+    const PART_BYTES: usize = 64 << 10;
+    /// The parts of a pack are alike, and one of tiny events has thousands.
+    const CHECKED_PARTS: usize = 20;
+    let mut rng = rng();
+    let position = Position::uncounted(5, None);
+    let mut parts = 0;
+    for payload in bodies(shapes::PACK, MAX_MESSAGE_BYTES, &mut rng) {
+        let message = received(shapes::PACK, payload.into());
+        let id = message.envelope.id(TenantId(0));
+        let line =
+            assert_within(STEP_BYTES, &message.payload, || Renderer::new(OctetStream::Base64).message(&message, id));
+        let Some(events) = assert_within(FIXED_BYTES, &message.payload, || Unpacked::of(&line)) else { continue };
+        let mut framing = Framing::new("", None);
+        let mut events = Some(events);
+        for _ in 0..CHECKED_PARTS {
+            assert_within(PART_BYTES + 2 * FIXED_BYTES, &message.payload, || {
+                let mut chunks = Chunks::within(PART_BYTES);
+                match events.take() {
+                    Some(events) => framing.pack(events, &position, &position, &mut chunks),
+                    None => framing.resume(&position, &mut chunks),
+                }
+                chunks
+            });
+            parts += usize::from(framing.is_within_message());
+        }
+    }
+    assert!(parts > 2 * CHECKED_PARTS, "only {parts} parts were within a pack");
+}
+
+#[test]
+fn shared_calls_are_read_within_one_step() {
+    let mut rng = rng();
+    let mut parsed_calls = 0;
+    for body in bodies(shapes::CALLS, calls::MAX_REQUEST_BYTES, &mut rng) {
+        match assert_within(STEP_BYTES, &body, || calls::parse_calls(&body)) {
+            Ok(calls) => parsed_calls += calls.len(),
+            Err(error) => assert_short(&error),
+        }
+    }
+    assert!(parsed_calls > 1_024, "only {parsed_calls} calls were valid");
 }
 
 #[test]

@@ -3,6 +3,12 @@
 use fastrand::Rng;
 
 const EVENT: &str = r#""specversion":"1.0","id":"1","source":"/shop","type":"export""#;
+/// The media type of shared calls.
+pub(crate) const CALLS: &str = "application/vnd.rustyonions.overlay.calls";
+pub(crate) const PACK: &str = "application/vnd.rustyonions.overlay.pack+json";
+/// A request has at most 64 KiB of calls, and 256 of them.
+const CALLS_BYTES: usize = 64_000;
+const MAX_CALLS: usize = 256;
 
 /// What makes an input expensive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +28,8 @@ impl Shape {
             "application/cloudevents+json" => self.events(bytes, rng),
             "application/x-ndjson" => self.lines(bytes, rng),
             "application/x-www-form-urlencoded" => vec![self.query("topic", bytes, rng), self.url_text(bytes, rng)],
+            CALLS => self.calls(bytes.min(CALLS_BYTES), rng),
+            PACK => self.packs(bytes, rng),
             json if json.ends_with("json") => return self.saved_json(bytes, rng),
             _ => return self.texts(bytes),
         };
@@ -128,6 +136,45 @@ impl Shape {
         lines
     }
 
+    /// Packs with an event of this shape, or with as many events as possible.
+    fn packs(self, bytes: usize, rng: &mut Rng) -> Vec<String> {
+        let mut packs: Vec<_> = self.values(bytes, rng).iter().map(|event| format!("[1,{event}]")).collect();
+        if self == Self::TinyMembers {
+            packs.push(format!("[{}1]", repeat("1,", bytes)));
+        }
+        packs
+    }
+
+    /// Shared calls that have this shape in their line, path, headers or body. The tiny ones are as many as possible.
+    fn calls(self, bytes: usize, rng: &mut Rng) -> Vec<String> {
+        let mut bodies = Vec::new();
+        let lines = self.objects(r#""method":"GET","path":"/values/k""#, &["headers", "length"], bytes - 128, rng);
+        bodies.extend(lines.into_iter().map(|line| line + "\n"));
+        bodies.push(call("GET", &format!("/values/{}", self.url_text(bytes - 128, rng)), "", ""));
+        for value in self.header_values(bytes / 4) {
+            let headers = format!(r#""overlay-sender":{}"#, serde_json::Value::from(value));
+            bodies.push(call("POST", "/topics/shared", &headers, ""));
+        }
+        for body in self.values(bytes - 256, rng) {
+            let headers = r#""content-type":"application/json""#;
+            bodies.push(call("POST", "/topics/shared", headers, &body));
+            bodies.push(call("PUT", "/values/k/new", headers, &body));
+        }
+        if self == Self::TinyMembers {
+            let headers = list(16 * 7, ",", |number| format!(r#""{number:x}":"""#));
+            let targets = [
+                ("GET", "/values/k/text"),
+                ("GET", "/values/k/large"),
+                ("PUT", "/values/k/new"),
+                ("POST", "/topics/shared"),
+            ];
+            for (method, path) in targets {
+                bodies.push(call(method, path, &headers, "").repeat(MAX_CALLS));
+            }
+        }
+        bodies
+    }
+
     /// JSON as programs save it: also with a byte order mark, or in UTF-16.
     fn saved_json(self, bytes: usize, rng: &mut Rng) -> Vec<Vec<u8>> {
         let mut bodies = Vec::new();
@@ -140,6 +187,12 @@ impl Shape {
         bodies.push(marked.encode_utf16().flat_map(u16::to_le_bytes).collect());
         bodies
     }
+}
+
+/// The frame of a shared call. `headers` are the members of an object.
+pub(crate) fn call(method: &str, path: &str, headers: &str, body: &str) -> String {
+    let length = body.len();
+    format!("{{\"method\":\"{method}\",\"path\":\"{path}\",\"headers\":{{{headers}}},\"length\":{length}}}\n{body}")
 }
 
 fn choose<'a>(parts: &[&'a str], rng: &mut Rng) -> &'a str {

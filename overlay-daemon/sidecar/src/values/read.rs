@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use axum::Extension;
 use axum::body::{Body, Bytes};
 use axum::extract::{Path, RawQuery, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
@@ -19,7 +20,7 @@ use crate::format::value_json;
 use crate::objects::{self, Conditions};
 use crate::pod_token::Access;
 use crate::problem::Problem;
-use crate::{Sidecar, memory, warning};
+use crate::{Sidecar, calls, memory, warning};
 
 /// What the client takes while it asks a daemon for a key.
 const MISS_BYTES: usize = 6 << 10;
@@ -36,6 +37,7 @@ pub(crate) async fn get(
     RawQuery(query): RawQuery,
     method: Method,
     token: BearerToken,
+    shared: Option<Extension<calls::Shared>>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     if key.ends_with('*')
@@ -62,6 +64,7 @@ pub(crate) async fn get(
     let (value, state) = lookup?;
     let mut response = match value {
         None => absent(&key, &state),
+        Some(value) if shared.is_some() && value.object().is_some() => return Err(calls::read_alone()),
         Some(value) if method == Method::GET && value.object().is_some() => {
             memory::counted(sidecar.budget.counter(), download(&sidecar, &token, &value, &state, &headers)).await?
         }

@@ -1,5 +1,7 @@
 //! The capability token of a request.
 
+use std::sync::OnceLock;
+
 use axum::extract::FromRequestParts;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
@@ -15,13 +17,14 @@ const HOW: &str = "send the header 'Authorization: Bearer TOKEN', with the conte
 #[derive(Debug)]
 pub(super) struct BearerToken {
     token: Token,
+    hash: OnceLock<blake3::Hash>,
 }
 
 impl BearerToken {
     pub(super) fn parse(text: &[u8]) -> Result<Self, Problem> {
         let unauthorized = |error| Problem::new(StatusCode::UNAUTHORIZED, format!("the header Authorization {error}"));
         let token = FixedToken::parse(text).map_err(unauthorized)?;
-        Ok(Self { token: Token::Fixed(token) })
+        Ok(Self { token: Token::Fixed(token), hash: OnceLock::new() })
     }
 
     pub(super) fn token(&self) -> Token {
@@ -30,7 +33,7 @@ impl BearerToken {
 
     /// Tells it from other tokens. Hashes are compared in constant time.
     pub(super) fn hash(&self) -> blake3::Hash {
-        blake3::hash(&self.token.read().unwrap_or_default())
+        *self.hash.get_or_init(|| blake3::hash(&self.token.read().unwrap_or_default()))
     }
 
     /// What it claims, unverified.

@@ -1,6 +1,7 @@
 //! Writes messages and the sidecar's own notices as events.
 
 use std::borrow::Cow;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -34,6 +35,8 @@ struct ParsedHeaders {
     encoded: Bytes,
     /// The attributes of the envelope, which say whether the headers name an application.
     flags: u8,
+    /// Where `encoded` has the event's id. Messages with idempotency keys usually differ only there.
+    event_id_range: Option<Range<usize>>,
     headers: Headers,
     application: Option<ApplicationName>,
     carried: Vec<(&'static str, Attribute)>,
@@ -46,15 +49,37 @@ impl ParsedHeaders {
         Self {
             encoded: envelope.headers.clone(),
             flags: envelope.attributes,
+            event_id_range: headers.event_id().and_then(|id| find_event_id(&envelope.headers, id)),
             application: ApplicationName::of(envelope),
             carried: carried.collect(),
             headers,
         }
     }
 
-    fn are_those_of(&self, envelope: &Envelope) -> bool {
-        self.encoded == envelope.headers && self.flags == envelope.attributes
+    /// Turns into the headers of `envelope`, if those differ in nothing but a valid id of the event.
+    fn try_reuse_for(&mut self, envelope: &Envelope) -> bool {
+        let new = &envelope.headers;
+        if self.flags != envelope.attributes || self.encoded.len() != new.len() {
+            return false;
+        }
+        let Some(Range { start, end }) = self.event_id_range else { return self.encoded == new };
+        let has_same_rest = self.encoded[..start] == new[..start] && self.encoded[end..] == new[end..];
+        let id = str::from_utf8(&new[start..end]).unwrap_or_default();
+        if !has_same_rest || id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return false;
+        }
+        self.headers.insert(Headers::EVENT_ID, id);
+        true
     }
+}
+
+/// None unless the headers have their usual form, without escapes, spaces or repeated names.
+fn find_event_id(encoded: &[u8], id: &str) -> Option<Range<usize>> {
+    let name = format!("\"{}\":\"", Headers::EVENT_ID);
+    let start = memchr::memmem::find(encoded, name.as_bytes())? + name.len();
+    let is_named_once = memchr::memmem::find_iter(encoded, Headers::EVENT_ID).count() == 1;
+    let is_usual = is_named_once && !encoded.contains(&b'\\');
+    is_usual.then_some(start..start + id.len())
 }
 
 /// The members of an event between its id and its time, and what they were written from.
@@ -114,7 +139,7 @@ impl Renderer {
     /// The message with this id as one line of JSON. The event's id is the same wherever it is received, and
     /// whenever it is repeated.
     pub(crate) fn message(&mut self, message: &ReceivedMessage, id: MessageId) -> Line {
-        if !self.parsed.are_those_of(&message.envelope) {
+        if !self.parsed.try_reuse_for(&message.envelope) {
             self.parsed = ParsedHeaders::of(&message.envelope);
             self.written = None;
         }
@@ -139,8 +164,14 @@ impl Renderer {
         let application = self.parsed.application.as_ref();
         let WrittenAttributes { attributes, members, .. } =
             self.written.get_or_insert_with(|| WrittenAttributes::new(attributes, topic, application));
-        let hash = blake3::Hash::from(id.0).to_hex();
-        let id = self.parsed.headers.event_id().unwrap_or(&hash);
+        let hash;
+        let id = match self.parsed.headers.event_id() {
+            Some(event_id) => event_id,
+            None => {
+                hash = blake3::Hash::from(id.0).to_hex();
+                &hash
+            }
+        };
 
         let mut event = ObjectWriter::new(&mut self.line);
         event.text("specversion", text_or(attributes, "specversion", "1.0"));

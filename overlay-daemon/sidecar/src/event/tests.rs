@@ -313,6 +313,22 @@ fn an_event_has_nothing_of_the_message_before_it() {
 }
 
 #[test]
+fn a_renderer_keeps_headers_only_if_nothing_but_a_valid_event_id_differs() {
+    let [a, b, invalid] = ["a", "b", "\""].map(|digit| digit.repeat(64));
+    let usual = |id: &str, sender: &str| format!(r#"{{"event-id":"{id}","sender":"{sender}"}}"#);
+    let twice = |first: &str, second: &str| format!(r#"{{"event-id":"{first}","event-id":"{second}"}}"#);
+    let mut renderer = Renderer::new(OctetStream::Base64);
+    for headers in [usual(&a, "x"), usual(&b, "x"), usual(&a, "y"), usual(&invalid, "y"), twice(&a, &a), twice(&b, &a)]
+    {
+        let mut envelope = envelope(1, 0, [0; 32]);
+        Arc::make_mut(&mut envelope).headers = headers.into();
+        let id = envelope.id(TenantId(0));
+        let received = ReceivedMessage { origin: ORIGIN, envelope, payload: Default::default() };
+        assert_eq!(text(renderer.message(&received, id)), message(&received, OctetStream::Base64));
+    }
+}
+
+#[test]
 fn data_that_escaping_makes_long_is_written_in_pieces() {
     let text = "\u{1}\u{85}\u{1}€\"".repeat(5_000);
     let json = json!(["\u{85}".repeat(20_000)]);

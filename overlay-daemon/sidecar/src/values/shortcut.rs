@@ -3,6 +3,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use aws_lc_rs::constant_time::verify_slices_are_equal;
 use axum::http::request::Parts;
 use axum::http::{HeaderName, Method};
 use axum::response::{IntoResponse, Response};
@@ -21,8 +22,8 @@ const PREFER: HeaderName = HeaderName::from_static("prefer");
 
 pub(crate) struct Shortcut {
     sidecar: Arc<Sidecar>,
-    /// The hash of the last token, which the next request probably has too, and its values.
-    last: Mutex<Option<(blake3::Hash, Values)>>,
+    /// The last token, which the next request probably has too, and its values.
+    last: Mutex<Option<(Vec<u8>, Values)>>,
 }
 
 impl Shortcut {
@@ -47,10 +48,9 @@ impl Shortcut {
     }
 
     fn get(&self, key: &Topic, token: &[u8]) -> Option<Lookup> {
-        let hash = blake3::hash(token);
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.as_ref().is_none_or(|(last_hash, _)| *last_hash != hash) {
-            *last = Some((hash, values(&self.sidecar, &BearerToken::parse(token).ok()?)));
+        if last.as_ref().is_none_or(|(last_token, _)| verify_slices_are_equal(last_token, token).is_err()) {
+            *last = Some((token.to_vec(), values(&self.sidecar, &BearerToken::parse(token).ok()?)));
         }
         last.as_ref()?.1.get_small_at_once(key)
     }

@@ -5,8 +5,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use overlay_operator::commands::{check, inject, keys, local, token, wait};
-use overlay_operator::{api, runtime};
+use overlay_api::resource;
+use overlay_controllers::runtime;
+use overlay_operator::commands::{check, inject, local, token, trust, wait};
 use overlay_service::stderr::{self, print_line};
 use overlay_service::stdout::write_text;
 use overlay_service::{completion, terminal};
@@ -36,7 +37,7 @@ enum Command {
     Wait(wait::Args),
     Local(local::Args),
     Token(token::Args),
-    Trust(keys::Args),
+    Trust(trust::Args),
     Inject(inject::Args),
     /// Print the CustomResourceDefinition of OverlayNode
     Crd,
@@ -70,10 +71,10 @@ async fn run() -> ExitCode {
         Command::Wait(args) => wait::run(args).await,
         Command::Local(args) => local::run(args).await,
         Command::Token(args) => token::run(args).await,
-        Command::Trust(args) => keys::run(args).await,
+        Command::Trust(args) => trust::run(args).await,
         Command::Inject(args) => inject::run(args).await,
         Command::Completion(args) => completion::run(args, Cli::command()),
-        Command::Crd => match api::crd_yaml() {
+        Command::Crd => match resource::crd_yaml() {
             Ok(text) => {
                 write_text(&mut std::io::stdout(), &text).map_or_else(|error| fail(&error), |()| ExitCode::SUCCESS)
             }

@@ -1,6 +1,6 @@
 {{- /*
 The part of injection.yaml that decides whether the status still lacks the latest change of a pod's entry in spec.sidecar.
-operator/src/build/pending_entry.rs does the same, and says why: change both.
+operator/api/src/build/pending_entry.rs does the same, and says why: change both.
 */ -}}
 
 {{- /* CEL that is true if an entry, or spec.sidecar itself, allows anything. Takes its expression. */ -}}

@@ -14,16 +14,15 @@ use kube::ResourceExt;
 use kube::api::ObjectMeta;
 use serde::{Deserialize, Serialize};
 
-use crate::api::{KeyStatus, TrustStatus};
 use crate::build::{TLS_CERTIFICATE, TLS_KEY, TOKEN_KEYS, TOKEN_ROOT_KEY, labels, names};
-use crate::k8s::cache::Unseen;
+use crate::resource::{KeyStatus, TrustStatus};
 use crate::trust::{Ca, PublicKey, Rotation, RotationInput, TokenRoot, TrustError, Zeroizing, key_set, try_ca};
 
 /// Annotation of a desired key's Secret. While it has the id of that key, no other one is trusted.
-pub(crate) const TRUST_ONLY: &str = "overlay.rustyonions.io/trust-only";
+pub const TRUST_ONLY: &str = "overlay.rustyonions.io/trust-only";
 /// The same, but the other keys stay until every mesh has the new one, and the daemons with their certificates have been
 /// replaced, one at a time.
-pub(crate) const TRUST_ONLY_SOON: &str = "overlay.rustyonions.io/trust-only-soon";
+pub const TRUST_ONLY_SOON: &str = "overlay.rustyonions.io/trust-only-soon";
 /// The entry of `overlay-trust` with the [`Rotations`].
 const ROTATIONS: &str = "rotation.json";
 const FORMAT: u32 = 1;
@@ -34,7 +33,7 @@ const MAX_UNSEEN: usize = 8;
 
 /// One of the two keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum KeyKind {
+pub enum KeyKind {
     /// The CA, which issues certificates
     Ca,
     /// The token root, which signs tokens
@@ -42,10 +41,11 @@ pub(crate) enum KeyKind {
 }
 
 impl KeyKind {
-    pub(crate) const ALL: [Self; 2] = [Self::Ca, Self::TokenRoot];
+    /// Both kinds.
+    pub const ALL: [Self; 2] = [Self::Ca, Self::TokenRoot];
 
     /// The name of the Secret with the desired key.
-    pub(crate) fn secret(self) -> &'static str {
+    pub fn secret(self) -> &'static str {
         match self {
             Self::Ca => names::CA_SECRET,
             Self::TokenRoot => names::TOKEN_ROOT_SECRET,
@@ -53,7 +53,7 @@ impl KeyKind {
     }
 
     /// Its part of a status.
-    pub(crate) fn status(self, trust: &TrustStatus) -> &KeyStatus {
+    pub fn status(self, trust: &TrustStatus) -> &KeyStatus {
         match self {
             Self::Ca => &trust.ca,
             Self::TokenRoot => &trust.token_root,
@@ -61,7 +61,7 @@ impl KeyKind {
     }
 
     /// Generates a key, in its Secret.
-    pub(crate) fn generate(self, now: SystemTime) -> Result<Secret, TrustError> {
+    pub fn generate(self, now: SystemTime) -> Result<Secret, TrustError> {
         Ok(match self {
             Self::Ca => {
                 let pem = Ca::generate(now)?.to_pem();
@@ -75,7 +75,7 @@ impl KeyKind {
     }
 
     /// Reads the key in its Secret, and checks that daemons would accept it.
-    pub(crate) fn parse(self, secret: &Secret, now: SystemTime) -> Result<DesiredKey, TrustError> {
+    pub fn parse(self, secret: &Secret, now: SystemTime) -> Result<DesiredKey, TrustError> {
         let (public, private) = match self {
             Self::Ca => {
                 let ca = Ca::from_pem(text(secret, TLS_CERTIFICATE), text(secret, TLS_KEY))?;
@@ -95,19 +95,21 @@ impl KeyKind {
 }
 
 /// A key that should sign in the end. No `Debug`: it is private.
-pub(crate) struct DesiredKey {
-    pub(crate) kind: KeyKind,
-    pub(crate) public: PublicKey,
+pub struct DesiredKey {
+    /// Which of the two keys it is.
+    pub kind: KeyKind,
+    /// Its public part.
+    pub public: PublicKey,
     private: Zeroizing<String>,
     /// See [`TRUST_ONLY`].
-    pub(crate) is_urgent: bool,
+    pub is_urgent: bool,
     /// See [`TRUST_ONLY_SOON`].
-    pub(crate) is_hurried: bool,
+    pub is_hurried: bool,
 }
 
 /// The content of `overlay-trust`. No `Debug`: it contains private keys.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct TrustState {
+pub struct TrustState {
     rotations: Rotations,
     ca_key: Zeroizing<String>,
     token_root_key: Zeroizing<String>,
@@ -128,55 +130,57 @@ struct Rotations {
 }
 
 /// The keys that sign certificates and tokens, and those that are trusted.
-pub(crate) struct InstallationKeys {
+pub struct InstallationKeys {
     /// Signs certificates.
-    pub(crate) ca: Ca,
+    pub ca: Ca,
     /// Signs tokens.
-    pub(crate) tokens: TokenRoot,
+    pub tokens: TokenRoot,
     /// The certificates of all trusted CAs, PEM.
-    pub(crate) ca_bundle: String,
+    pub ca_bundle: String,
     /// The JSON Web Key Set of all trusted token roots.
-    pub(crate) token_keys: String,
-    pub(crate) status: TrustStatus,
+    pub token_keys: String,
+    /// The state of both rotations, for the status of each mesh.
+    pub status: TrustStatus,
     /// See [`Rotation::revoked_before`].
-    pub(crate) revoked_before: Option<Timestamp>,
+    pub revoked_before: Option<Timestamp>,
     /// Pods from before this time are to be replaced, so that the old CAs can be dropped.
-    pub(crate) renew_before: Option<Timestamp>,
+    pub renew_before: Option<Timestamp>,
     /// Why a desired key cannot be used, while the previous one goes on signing.
-    pub(crate) rejection: Option<String>,
+    pub rejection: Option<String>,
 }
 
 /// A rotation of the CA that needs pods to be replaced, because they may have a certificate of an older CA.
 #[derive(Clone, Copy)]
-pub(crate) struct CaRenewal<'a> {
+pub struct CaRenewal<'a> {
     /// The CA that signs now.
-    pub(crate) signing_ca: &'a str,
+    pub signing_ca: &'a str,
     /// Pods that were created before this time are to be replaced.
-    pub(crate) renew_before: Timestamp,
+    pub renew_before: Timestamp,
 }
 
 impl InstallationKeys {
     /// None unless pods are to be replaced.
-    pub(crate) fn renewal(&self) -> Option<CaRenewal<'_>> {
+    pub fn renewal(&self) -> Option<CaRenewal<'_>> {
         Some(CaRenewal { signing_ca: &self.status.ca.signing, renew_before: self.renew_before? })
     }
 }
 
 impl TrustState {
     /// See [`Rotation::renew_before`].
-    pub(crate) fn renew_before(&self, now: Timestamp) -> Option<Timestamp> {
+    pub fn renew_before(&self, now: Timestamp) -> Option<Timestamp> {
         self.rotations.ca.renew_before(now)
     }
 
     /// Trusts only these keys.
-    pub(crate) fn new(ca: &DesiredKey, root: &DesiredKey) -> Self {
+    pub fn new(ca: &DesiredKey, root: &DesiredKey) -> Self {
         let only = |key: &DesiredKey| Rotation::new(key.public.clone());
         let rotations =
             Rotations { format: FORMAT, ca: only(ca), token_root: only(root), dropped: Vec::new(), unseen: None };
         Self { rotations, ca_key: ca.private.clone(), token_root_key: root.private.clone() }
     }
 
-    pub(crate) fn parse(secret: &Secret) -> Result<Self, TrustError> {
+    /// Reads the Secret `overlay-trust`.
+    pub fn parse(secret: &Secret) -> Result<Self, TrustError> {
         let rotations = serde_json::from_str::<Rotations>(text(secret, ROTATIONS)).ok();
         let rotations = rotations.filter(|rotations| rotations.format == FORMAT).ok_or(TrustError::Parse(
             "rotation.json is damaged, or not of format 1: restore the Secret, or delete it if no rotation is under way",
@@ -185,14 +189,15 @@ impl TrustState {
         Ok(Self { rotations, ca_key: key(TLS_KEY), token_root_key: key(TOKEN_ROOT_KEY) })
     }
 
-    pub(crate) fn to_secret(&self) -> Secret {
+    /// The inverse of [`Self::parse`].
+    pub fn to_secret(&self) -> Secret {
         let rotations = serde_json::json!(self.rotations).to_string();
         let data = [(ROTATIONS, rotations.as_str()), (TLS_KEY, &self.ca_key), (TOKEN_ROOT_KEY, &self.token_root_key)];
         secret(names::TRUST_SECRET, "Opaque", data)
     }
 
     /// Takes the steps towards `desired` that are due. An old private key is forgotten as soon as the new one signs.
-    pub(crate) fn advance(&mut self, desired: &DesiredKey, input: RotationInput<'_>) {
+    pub fn advance(&mut self, desired: &DesiredKey, input: RotationInput<'_>) {
         let (rotation, private) = self.part(desired.kind);
         rotation.advance(input);
         if *rotation.signing() == desired.public {
@@ -201,7 +206,7 @@ impl TrustState {
     }
 
     /// Trusts only `desired`, unless it is trusted already.
-    pub(crate) fn reset_if_unknown(&mut self, desired: &DesiredKey) {
+    pub fn reset_if_unknown(&mut self, desired: &DesiredKey) {
         let (rotation, private) = self.part(desired.kind);
         if !rotation.trusted().any(|key| *key == desired.public) {
             *rotation = Rotation::new(desired.public.clone());
@@ -210,13 +215,13 @@ impl TrustState {
     }
 
     /// Drops the old keys whose time is over, and takes no other step.
-    pub(crate) fn expire(&mut self, now: Timestamp) {
+    pub fn expire(&mut self, now: Timestamp) {
         self.rotations.ca.expire(now);
         self.rotations.token_root.expire(now);
     }
 
     /// Remembers the keys that `previous` trusted, and this state does not.
-    pub(crate) fn record_dropped(&mut self, previous: &Self) {
+    pub fn record_dropped(&mut self, previous: &Self) {
         let trusted = self.trusted_ids();
         let dropped = &mut self.rotations.dropped;
         dropped.extend(previous.trusted_ids());
@@ -225,14 +230,14 @@ impl TrustState {
     }
 
     /// The ids of the keys that were dropped. Operators before version 0.8 record none.
-    pub(crate) fn dropped(&self) -> &[String] {
+    pub fn dropped(&self) -> &[String] {
         &self.rotations.dropped
     }
 
     /// Stores what the operator can't see, unless the keys have never changed.
-    pub(crate) fn record_unseen(&mut self, unseen: &[Unseen]) {
+    pub fn record_unseen(&mut self, unseen: &[impl ToString]) {
         let has_rotated = self.trusted_ids().len() > KeyKind::ALL.len() || !self.dropped().is_empty();
-        let mut names: Vec<String> = unseen.iter().take(MAX_UNSEEN).map(Unseen::to_string).collect();
+        let mut names: Vec<String> = unseen.iter().take(MAX_UNSEEN).map(ToString::to_string).collect();
         if unseen.len() > MAX_UNSEEN {
             names.push("and more".to_owned());
         }
@@ -240,7 +245,7 @@ impl TrustState {
     }
 
     /// Names the objects that the operator can't read, and whose meshes may lack a change of the keys.
-    pub(crate) fn unseen(&self) -> Option<&str> {
+    pub fn unseen(&self) -> Option<&str> {
         self.rotations.unseen.as_deref()
     }
 
@@ -256,11 +261,13 @@ impl TrustState {
         }
     }
 
-    pub(crate) fn status(&self) -> TrustStatus {
+    /// The state of both rotations.
+    pub fn status(&self) -> TrustStatus {
         TrustStatus { ca: self.rotations.ca.status(), token_root: self.rotations.token_root.status() }
     }
 
-    pub(crate) fn keys(&self) -> Result<InstallationKeys, TrustError> {
+    /// The keys that sign now, and all that are trusted.
+    pub fn keys(&self) -> Result<InstallationKeys, TrustError> {
         let Rotations { ca, token_root, .. } = &self.rotations;
         Ok(InstallationKeys {
             ca: Ca::from_pem(&ca.signing().text, &self.ca_key)?,
@@ -276,7 +283,7 @@ impl TrustState {
 }
 
 /// An entry of a Secret. Empty if it is missing, or no text.
-pub(crate) fn text<'a>(secret: &'a Secret, key: &str) -> &'a str {
+pub fn text<'a>(secret: &'a Secret, key: &str) -> &'a str {
     secret.data.as_ref().and_then(|data| std::str::from_utf8(&data.get(key)?.0).ok()).unwrap_or_default()
 }
 

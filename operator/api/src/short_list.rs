@@ -3,7 +3,7 @@
 use std::borrow::Borrow;
 
 /// Joins the first `max` names, and says how many more there are.
-pub(crate) fn short_list<S: Borrow<str>>(names: &[S], max: usize) -> String {
+pub fn short_list<S: Borrow<str>>(names: &[S], max: usize) -> String {
     match names.split_at_checked(max) {
         Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
         _ => names.join(", "),

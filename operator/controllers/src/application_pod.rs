@@ -5,9 +5,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ObjectMeta;
 use kube::{Resource, ResourceExt};
+use overlay_api::build::{SIDECAR_VOLUMES, labels, names};
 use serde::Deserialize;
-
-use crate::build::{SIDECAR_VOLUMES, labels, names};
 
 /// A pod whose label asks for a sidecar.
 #[derive(Clone, Debug, Deserialize, Resource)]

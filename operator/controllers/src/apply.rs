@@ -10,21 +10,21 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::core::NamespaceResourceScope;
 use kube::{Resource, ResourceExt};
+use overlay_api::build::{labels, names};
+use overlay_api::k8s::owners::is_controlled_by;
+use overlay_api::resource::OverlayNode;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::dereference::{ExistingSecrets, PodCounts, Reader};
-use super::diff::{
+use crate::dereference::{ExistingSecrets, PodCounts, Reader};
+use crate::diff::{
     Change, DesiredObject, Owner, change_after_admission, changed_in_spec, conflict_problem, diff, differing_field,
     removed,
 };
-use super::problem::Problem;
-use super::writer::Writer;
-use crate::api::OverlayNode;
-use crate::build::{labels, names};
 use crate::k8s::kind::ObjectKind;
-use crate::k8s::owners::is_controlled_by;
 use crate::log_target;
+use crate::problem::Problem;
+use crate::writer::Writer;
 
 /// Applies the objects that differ from the existing ones, and deletes those that the spec no longer has.
 ///

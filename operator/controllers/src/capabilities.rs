@@ -16,13 +16,13 @@ use std::time::Duration;
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec};
 use kube::api::{Api, PostParams};
 use kube::{Client, Resource};
+use overlay_api::build::names::SIGNER;
+use overlay_api::k8s::read::empty_response;
+use overlay_api::k8s::server_version;
 use tokio::time::Instant;
 
-use crate::build::names::SIGNER;
 use crate::k8s::certificate_request::PodCertificateRequest;
 use crate::k8s::nodes::NodeList;
-use crate::k8s::read::empty_response;
-use crate::k8s::server_version;
 
 /// How long an answer is reused.
 const MAX_AGE: Duration = Duration::from_secs(1);

@@ -16,18 +16,19 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{Api, DynamicObject, ListParams, ObjectMeta, Patch, PatchParams};
 use kube::core::{NamespaceResourceScope, Selector, SelectorExt};
 use kube::{Client, Resource, ResourceExt};
+use overlay_api::build::{self, labels, names};
+use overlay_api::k8s::paging::Pages;
+use overlay_api::k8s::{owners, read};
+use overlay_api::reason::Reason;
+use overlay_api::resource::{KIND, OverlayNode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::problem::{Problem, Reason, truncate};
-use super::watch::Caches;
-use crate::api::{KIND, OverlayNode};
-use crate::build::{self, labels, names};
 use crate::k8s::cache::Unseen;
 use crate::k8s::kind::ObjectKind;
-use crate::k8s::paging::Pages;
 use crate::k8s::scope::Scope;
-use crate::k8s::{owners, read};
+use crate::problem::{Problem, truncate};
+use crate::watch::Caches;
 
 /// Pods per page: a pod may be as large as a megabyte.
 const PODS_PER_PAGE: u32 = 20;

@@ -13,14 +13,14 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Client;
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
+use overlay_api::build::labels;
+use overlay_api::k8s::client_error::describe;
 use tokio::time::Instant;
 
-use super::problem::truncate;
-use crate::build::labels;
-use crate::k8s::client_error::describe;
 use crate::k8s::foreign_text::clean;
 use crate::k8s::scope::is_deleted;
 use crate::log_target;
+use crate::problem::truncate;
 use crate::telemetry::metrics::{Metrics, WriteKind};
 
 /// The period to which the limits below apply.

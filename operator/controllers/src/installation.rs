@@ -28,21 +28,22 @@ use futures::channel::mpsc;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
+use overlay_api::build::names::{self, TRUST_SECRET};
+use overlay_api::build::{labels, tls_source_of};
+use overlay_api::k8s::client_error::describe;
+use overlay_api::key_secrets::{DesiredKey, InstallationKeys, KeyKind, TrustState};
+use overlay_api::reason::Reason;
+use overlay_api::resource::{OverlayNode, TlsSource};
+use overlay_api::trust::{LeafInfo, RotationInput, TrustError, try_ca};
 use tokio::time::{Instant, sleep};
 
-use super::dereference::{PodCounts, Reader};
-use super::problem::{Problem, Reason};
-use super::writer::Writer;
-use crate::api::{OverlayNode, TlsSource};
-use crate::build::names::{self, TRUST_SECRET};
-use crate::build::{labels, tls_source_of};
+use crate::dereference::{PodCounts, Reader};
 use crate::k8s::cache::Unseen;
-use crate::k8s::client_error::describe;
 use crate::k8s::time::whole_seconds;
-use crate::key_secrets::{DesiredKey, InstallationKeys, KeyKind, TrustState};
 use crate::log_target;
+use crate::problem::Problem;
 use crate::telemetry::metrics::Metrics;
-use crate::trust::{LeafInfo, RotationInput, TrustError, try_ca};
+use crate::writer::Writer;
 
 /// How long the keys are cached.
 const MAX_AGE: Duration = Duration::from_secs(2);

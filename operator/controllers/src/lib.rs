@@ -1,4 +1,7 @@
-//! The three control loops, and the reads and writes that they share. [`crate::runtime`] starts them.
+//! `overlay-operator run`: the three control loops, the reads and writes that they share, and the [`runtime`] that starts
+//! them. [`overlay_api`] defines the terms.
+//!
+//! **This crate is internal:** any version may change it. Programs use `overlay-client`.
 //!
 //! | Loop | Task |
 //! | --- | --- |
@@ -8,6 +11,9 @@
 //!
 //! | Shared module | Role |
 //! | --- | --- |
+//! | `log_target` | the targets of log events, which users name in filters |
+//! | `k8s` | watches, caches and retries, and other access to Kubernetes that no command needs |
+//! | `telemetry` | the operator's own readiness and metrics |
 //! | `problem` | why something has failed, as the reason and message of a condition |
 //! | `unreadable` | remembers the OverlayNodes that can't be parsed |
 //! | `application_pod` | the few fields that are cached of an application's pod |
@@ -18,17 +24,23 @@
 //! | `apply` | writes the objects that `diff` finds missing or different |
 //! | `installation` | creates and rotates the keys that all meshes share: the CA, and the key that signs tokens |
 
-pub(crate) mod problem;
+mod log_target;
+mod k8s;
+mod telemetry;
+mod problem;
 mod unreadable;
 mod application_pod;
-pub(crate) mod watch;
-pub(crate) mod dereference;
-pub(crate) mod capabilities;
-pub(crate) mod diff;
-pub(crate) mod events;
-pub(crate) mod writer;
+mod watch;
+mod dereference;
+mod capabilities;
+mod diff;
+mod events;
+mod writer;
 mod apply;
-pub(crate) mod installation;
-pub(crate) mod signer;
-pub(crate) mod files;
-pub(crate) mod mesh;
+mod installation;
+mod signer;
+mod files;
+mod mesh;
+pub mod runtime;
+#[cfg(test)]
+mod testing;

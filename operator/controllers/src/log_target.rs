@@ -3,6 +3,8 @@
 //! Users name a target in `--log-level`, as in `info,overlay_operator::reconcile::lease=debug`, and query their logs by
 //! it. The default target is the module's path, which changes when a file moves. So every event names one of these.
 
+pub(crate) use overlay_api::log_target::RUNTIME;
+
 pub(crate) const APPLY: &str = "overlay_operator::reconcile::apply";
 pub(crate) const CONTROLLER: &str = "overlay_operator::reconcile::controller";
 pub(crate) const DIAGNOSE: &str = "overlay_operator::reconcile::diagnose";
@@ -18,7 +20,6 @@ pub(crate) const LEASE: &str = "overlay_operator::reconcile::lease";
 pub(crate) const LEASE_INSTALLATIONS: &str = "overlay_operator::reconcile::lease::installations";
 pub(crate) const ROLLING_LOSS: &str = "overlay_operator::reconcile::rolling::loss";
 pub(crate) const ROLLING_CONFIG_CHECK: &str = "overlay_operator::reconcile::rolling::rollout";
-pub(crate) const RUNTIME: &str = "overlay_operator::reconcile";
 pub(crate) const SCOPE: &str = "overlay_operator::reconcile::scope";
 pub(crate) const STEPS: &str = "overlay_operator::reconcile::steps";
 pub(crate) const TRUST_INSTALLATION: &str = "overlay_operator::reconcile::trust::installation";
@@ -46,7 +47,8 @@ mod tests {
     #[test]
     fn every_event_names_a_target() {
         let mut events = 0;
-        for path in source_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")) {
+        let operator = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        for path in ["api/src", "controllers/src", "src"].iter().flat_map(|src| source_files(&operator.join(src))) {
             let source = fs::read_to_string(&path).unwrap();
             for name in ["trace", "debug", "info", "warn", "error", "event"] {
                 for (start, call) in source.match_indices(&format!("{name}!(")) {

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use kube::ResourceExt;
 use kube::core::DeserializeGuard;
 use kube::runtime::watcher::Event;
+use overlay_api::resource::OverlayNode;
 
-use crate::api::OverlayNode;
 use crate::k8s::cache::Unseen;
 
 /// The unreadable OverlayNodes, by the URL of their watch. An entry lasts as long as its OverlayNode.

@@ -15,25 +15,25 @@ use kube::runtime::utils::PredicateConfig;
 use kube::runtime::watcher::{self, Event};
 use kube::runtime::{Predicate, WatchStreamExt, predicates};
 use kube::{Api, Client, Resource, ResourceExt};
+use overlay_api::build::{SidecarUser, labels, names, sidecar_users};
+use overlay_api::k8s::time_limit::REQUEST_TIMEOUT;
+use overlay_api::resource::{LAST_APPLIED, NullSwitch, OverlayNode, OverlayNodeSpec};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-use super::application_pod::ApplicationPod;
-use super::unreadable::UnreadableNodes;
-use crate::api::{LAST_APPLIED, NullSwitch, OverlayNode, OverlayNodeSpec};
-use crate::build::{SidecarUser, labels, names, sidecar_users};
+use crate::application_pod::ApplicationPod;
 use crate::k8s::cache::{Cache, Unseen};
 use crate::k8s::foreign_fields;
 use crate::k8s::kind::ObjectKind;
 use crate::k8s::retry::{LONGEST_RETRY, watch};
 use crate::k8s::scope::Scope;
-use crate::k8s::time_limit::REQUEST_TIMEOUT;
 use crate::log_target;
 use crate::telemetry::health::{Health, Watch};
 use crate::telemetry::metrics::Metrics;
+use crate::unreadable::UnreadableNodes;
 
 /// How long a failed watch makes the operator unready, unless an object arrives. This is longer than
 /// any retry takes, so a watch that keeps failing keeps the operator unready.

@@ -13,14 +13,14 @@ use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, PostParams
 use kube::core::NamespaceResourceScope;
 use kube::runtime::events::EventType;
 use kube::{Client, Resource, ResourceExt};
+use overlay_api::build::{labels, names};
+use overlay_api::resource::{API_VERSION, KIND, OverlayNode, OverlayNodeStatus};
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use super::diff::{DIGEST, DesiredObject};
-use super::events::{Events, Notice};
-use crate::api::{API_VERSION, KIND, OverlayNode, OverlayNodeStatus};
-use crate::build::{labels, names};
+use crate::diff::{DIGEST, DesiredObject};
+use crate::events::{Events, Notice};
 use crate::k8s::certificate_request::PodCertificateRequest;
 use crate::k8s::foreign_fields;
 use crate::k8s::foreign_text::apply_body;

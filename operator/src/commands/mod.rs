@@ -4,14 +4,14 @@
 //! | --- | --- | --- |
 //! | [`local`] | `local` | runs the meshes of manifests as processes on this machine |
 //! | [`token`] | `token` | issues a token for a client |
-//! | [`keys`] | `trust` | rotates the CA and the token root |
+//! | [`trust`] | `trust` | rotates the CA and the token root |
 //! | [`inject`] | `inject` | adds sidecars to the manifests of applications |
 //! | [`check`] | `check` | diagnoses an installation and its meshes |
 //! | [`wait`] | `wait` | waits until all pods have applied a ConfigMap |
 
 pub mod local;
 pub mod token;
-pub mod keys;
+pub mod trust;
 pub mod inject;
 pub mod check;
 pub mod wait;

@@ -1,6 +1,6 @@
 # Edits of spec.sidecar, and whether a pod of the ServiceAccount app waits until the operator has applied them.
 # Each mesh writes the ConfigMap app to the key conf, and `newConfigMap` renames it in the same edit. entry_edits.rs
-# checks the admission policy with this table, and operator/src/build/pending_entry.rs checks the rule of
+# checks the admission policy with this table, and operator/api/src/build/pending_entry.rs checks the rule of
 # `overlay-operator inject`.
 - name: listed-instead-of-shared
   before: {publish: [a]}

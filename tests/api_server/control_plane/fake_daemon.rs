@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::world::World;
 
-const IDLE_DAEMON: &str = include_str!("../../../operator/src/daemon_admin/idle-daemon.prom");
+const IDLE_DAEMON: &str = include_str!("../../../operator/api/src/daemon_admin/idle-daemon.prom");
 
 /// What the daemon answers.
 pub(crate) struct FakeDaemon<'a> {

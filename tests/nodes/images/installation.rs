@@ -95,7 +95,7 @@ pub(super) fn a_second_run_updates_only_what_was_edited(images: &Images) -> Resu
     let mark = format!("edit {}", fastrand::u64(..));
     site.edit("operator/README.md", "# ", &mark)?;
     site.edit("deploy/examples/mesh.yaml", "# ", &mark)?;
-    site.edit("operator/src/api/tests.rs", "fn ", &mark)?;
+    site.edit("operator/api/src/resource/tests.rs", "fn ", &mark)?;
     site.edit("tests/src/lib.rs", "mod ", &mark)?;
     let said = site.up("")?;
     ensure!(!said.contains("Finished"), "cargo has run: {said}");

@@ -13,7 +13,7 @@ use super::inputs::{ClientCredentials, Credentials};
 use super::invalid_files::invalid_files;
 use super::secret::secret;
 use super::{layout, names};
-use crate::api::{Application, FileMount, OctetStream, OverlayNode, Permissions};
+use crate::resource::{Application, FileMount, OctetStream, OverlayNode, Permissions};
 use crate::trust::Client;
 
 /// The most entries in `files` of all applications together. The status repeats each of them, and its size is limited.
@@ -195,7 +195,7 @@ pub fn clients<'a>(node: &'a OverlayNode, identity: &SpiffeId) -> Result<Vec<Mes
     let clients = node.spec.auth.clients.iter().map(|client| {
         let id = names::client_identity(identity, &client.name)?;
         let secret = names::client_secret(node, &client.name);
-        let lifetime = client.lifetime.map(crate::api::Duration::get);
+        let lifetime = client.lifetime.map(crate::resource::Duration::get);
         Ok(MeshClient { secret, client: Client { id, permissions: Cow::Borrowed(&client.permissions) }, lifetime })
     });
     sidecars.map(|user| user.client(identity)).chain(clients).collect()

@@ -8,7 +8,7 @@ use overlay_protocol::transport::Transport;
 
 use super::layout::{Layout, PEER_TOKEN, TOKEN_KEYS};
 use super::names;
-use crate::api::{
+use crate::resource::{
     self, Effective, EffectiveLimits, KeyExchange, LogFormat, LogLevel, OverlayNode, PeerTransport, Profile, Size,
     TlsSource,
 };
@@ -100,28 +100,28 @@ fn limits(node: &OverlayNode, out: &mut config::Overlay) {
     out.idle_timeout_ms = limits.timeouts.idle.as_millis();
 }
 
-fn values(values: &api::Values) -> config::Values {
+fn values(values: &resource::Values) -> config::Values {
     config::Values {
         memory_bytes: values.memory.as_ref().and_then(Size::bytes),
         max_keys: values.max_keys.map(u64::from),
-        max_lifetime_ms: values.max_lifetime.map(api::Duration::as_millis),
-        tombstone_lifetime_ms: values.tombstone_lifetime.map(api::Duration::as_millis),
+        max_lifetime_ms: values.max_lifetime.map(resource::Duration::as_millis),
+        tombstone_lifetime_ms: values.tombstone_lifetime.map(resource::Duration::as_millis),
         sources: values.all_sources(),
     }
 }
 
-fn cache(cache: &api::Cache) -> config::Cache {
+fn cache(cache: &resource::Cache) -> config::Cache {
     let max_object_bytes = cache.max_object_size.as_ref().and_then(Size::bytes);
     config::Cache {
         memory_bytes: cache.memory.as_ref().and_then(Size::bytes),
-        ttl_ms: cache.ttl.map(api::Duration::as_millis),
+        ttl_ms: cache.ttl.map(resource::Duration::as_millis),
         max_object_bytes: max_object_bytes.map(|bytes| bytes.min(config::bounds::OBJECT_BYTES.max)),
         bytes_per_second: cache.rate.as_ref().and_then(Size::bytes),
     }
 }
 
 /// Tor settings. Defaults if Tor is disabled, because the daemon does not use them then.
-fn tor(tor: &api::Tor, layout: &Layout) -> config::Tor {
+fn tor(tor: &resource::Tor, layout: &Layout) -> config::Tor {
     if !tor.enabled {
         return config::Tor::default();
     }

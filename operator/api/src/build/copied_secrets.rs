@@ -1,7 +1,7 @@
 //! What a rotation demands of those who copy the Secrets of clients out of the cluster.
 
 use super::names;
-use crate::api::{KeyStatus, OverlayNode, RotationPhase, TrustStatus};
+use crate::resource::{KeyStatus, OverlayNode, RotationPhase, TrustStatus};
 
 /// The Secrets of a mesh's clients with a `lifetime`. The operator can't see their copies, so it names them all.
 #[derive(Debug)]

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use super::names;
 use super::stateful_set::mount;
-use crate::api::{
+use crate::resource::{
     Application, ApplicationFiles, ConfigMapSource, FileEntry, FileMount, Notify, OverlayNode, Resources, Rollout,
     SidecarStatus, SignalSender, Takeover,
 };

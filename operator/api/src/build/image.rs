@@ -1,6 +1,6 @@
 //! Which image a daemon runs, and when the kubelet pulls it.
 
-use crate::api::{OverlayNode, PullPolicy};
+use crate::resource::{OverlayNode, PullPolicy};
 
 /// The daemon's image: `spec.image`, completed from the operator's `default` image.
 ///

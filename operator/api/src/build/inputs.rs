@@ -2,7 +2,7 @@
 
 use overlay_protocol::config::{DaemonConfig, PeersConfig};
 
-use crate::api::{OverlayNode, PullPolicy, TlsSource};
+use crate::resource::{OverlayNode, PullPolicy, TlsSource};
 
 /// Everything that determines the owned objects.
 pub struct Inputs<'a> {

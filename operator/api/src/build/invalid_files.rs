@@ -9,7 +9,7 @@ use overlay_protocol::identity::TopicFilter;
 
 use super::files::{config_maps, file_mounts, takeovers};
 use super::names;
-use crate::api::{Application, ApplicationFiles, ConfigMapStatus, FileMount, OverlayNode};
+use crate::resource::{Application, ApplicationFiles, ConfigMapStatus, FileMount, OverlayNode};
 
 /// A key that differs from another in at most so many characters may be a typo of it.
 const MAX_TYPOS: usize = 2;

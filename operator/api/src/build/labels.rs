@@ -6,7 +6,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use kube::Resource;
 
 use super::names;
-use crate::api::OverlayNode;
+use crate::resource::OverlayNode;
 
 /// Label: the OverlayNode that an object belongs to.
 pub const NAME: &str = "overlay.rustyonions.io/name";
@@ -36,9 +36,9 @@ pub const OPERATOR: &str = "overlay-operator";
 /// makes the StatefulSet restart the pods.
 pub const RESTART_HASH: &str = "overlay.rustyonions.io/restart-hash";
 /// The label with the zone of a Kubernetes node. From Kubernetes 1.35 on, a pod gets it when it is scheduled.
-pub(crate) const ZONE: &str = "topology.kubernetes.io/zone";
+pub const ZONE: &str = "topology.kubernetes.io/zone";
 /// The label with the revision of the template from which a StatefulSet has created a pod.
-pub(crate) const POD_REVISION: &str = "controller-revision-hash";
+pub const POD_REVISION: &str = "controller-revision-hash";
 /// Pod annotation: the hash of the configuration last written for the pod, and a counter. A new value
 /// makes the kubelet refresh the pod's volumes at once instead of within two minutes.
 pub const CONFIG_HASH: &str = "overlay.rustyonions.io/config-hash";
@@ -73,7 +73,7 @@ pub fn selector_text(name: &str) -> String {
 }
 
 /// Selects the pods of `pod_namespace` that ask for the sidecar of this mesh.
-pub(crate) fn sidecar_selector(mesh: &str, mesh_namespace: &str, pod_namespace: &str) -> String {
+pub fn sidecar_selector(mesh: &str, mesh_namespace: &str, pod_namespace: &str) -> String {
     const MAX_LABEL_VALUE: usize = 63;
 
     let mut values = vec![format!("{mesh}.{mesh_namespace}")];

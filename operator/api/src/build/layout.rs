@@ -3,7 +3,7 @@
 use std::net::{Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use crate::api::{OverlayNode, TlsSource};
+use crate::resource::{OverlayNode, TlsSource};
 
 /// Certificate chain, PEM, leaf first.
 pub const TLS_CERTIFICATE: &str = "tls.crt";

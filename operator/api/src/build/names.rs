@@ -3,7 +3,7 @@
 
 use overlay_protocol::identity::{NameError, SpiffeId};
 
-use crate::api::{OverlayNode, PeerTransport};
+use crate::resource::{OverlayNode, PeerTransport};
 
 /// The namespace of a manifest that does not set one.
 pub const DEFAULT_NAMESPACE: &str = "default";

@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::inputs::Inputs;
 use super::{clients, files, labels, names, stateful_set};
-use crate::api::{NetworkPeer, OverlayNode};
+use crate::resource::{NetworkPeer, OverlayNode};
 
 /// Labels that the operator's pods have in every release of the chart.
 const OPERATOR: [(&str, &str); 2] =

@@ -20,7 +20,7 @@ use super::network_policy::network_policy;
 use super::overrides::OverrideError;
 use super::secret::secret;
 use super::{layout, names, stateful_set};
-use crate::api::{MAX_SMALL_MESH, OverlayNode, PullPolicy, TlsSource};
+use crate::resource::{MAX_SMALL_MESH, OverlayNode, PullPolicy, TlsSource};
 
 /// Most bytes of configuration in the ConfigMap. The API server accepts objects of 1 MiB.
 pub const MAX_CONFIG: usize = 900 * 1024;

@@ -13,7 +13,7 @@ use super::clients::sidecar_users;
 use super::files::source_of;
 use super::invalid_files::invalid_keys;
 use super::sidecar::sidecar_variables;
-use crate::api::{
+use crate::resource::{
     Application, ApplicationFiles, ApplicationStatus, OverlayNode, SidecarStatus, Takeover, equal_quantities,
 };
 
@@ -100,7 +100,7 @@ mod tests {
     use crate::build::{names, sidecar};
 
     /// The test of the admission policy reads the same table.
-    const EDITS: &str = include_str!("../../../tests/api_server/control_plane/entry_edits.yaml");
+    const EDITS: &str = include_str!("../../../../tests/api_server/control_plane/entry_edits.yaml");
 
     fn node(sidecar: &Value, config_map: &str) -> OverlayNode {
         let values = json!({ "configMaps": [{ "name": config_map, "key": "conf" }] });

@@ -4,7 +4,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 
 use super::labels::metadata;
-use crate::api::OverlayNode;
+use crate::resource::OverlayNode;
 
 pub(super) fn secret<'a>(
     node: &OverlayNode,

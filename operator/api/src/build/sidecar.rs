@@ -15,7 +15,7 @@ use super::clients::{SidecarUser, sidecar_users};
 use super::files::application_files;
 use super::stateful_set::{UID, mount, security_context};
 use super::{layout, names};
-use crate::api::{
+use crate::resource::{
     ApplicationSidecar, ApplicationStatus, FileEntry, KeyExchange, OctetStream, OverlayNode, PullPolicy, Resources,
     Sidecar, SidecarStatus,
 };

@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{PodAffinityTerm, PodSpec, TopologySpreadConstra
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use super::{labels, names};
-use crate::api::OverlayNode;
+use crate::resource::OverlayNode;
 
 const NODE: &str = "kubernetes.io/hostname";
 

@@ -17,7 +17,7 @@ use super::inputs::Inputs;
 use super::labels::{self, metadata, selector};
 use super::overrides::{self, OverrideError};
 use super::{layout, names, spread, storage};
-use crate::api::{OverlayNode, PodMetadata, Resources, TlsSource};
+use crate::resource::{OverlayNode, PodMetadata, Resources, TlsSource};
 use crate::trust::LEAF_LIFETIME;
 
 /// User and group of the daemon, unless the cluster assigns them: the usual `nonroot` of images without a shell.

@@ -2,7 +2,7 @@
 
 use super::config::{min_peers, peer_count};
 use super::names;
-use crate::api::OverlayNode;
+use crate::resource::OverlayNode;
 
 /// The operator lowers `minPeers` so that one pod can be replaced, but counts the static peers as running.
 pub(super) fn readiness_warning(node: &OverlayNode) -> Option<String> {

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-use crate::api::Storage;
+use crate::resource::Storage;
 
 pub(super) const VOLUME: &str = "objects";
 /// The resource that is a node's disk.

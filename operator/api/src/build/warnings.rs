@@ -16,7 +16,7 @@ use super::objects::pod_template;
 use super::static_peers;
 use super::storage::{DISK, volume_size};
 use super::write_warnings::write_warnings;
-use crate::api::{
+use crate::resource::{
     FileMount, NullSwitch, OverlayNode, Rollout, ServiceType, TlsSource, equal_quantities, quantity_units,
 };
 

@@ -7,7 +7,7 @@ use overlay_protocol::identity::TopicFilter;
 
 use super::clients::{SidecarUser, application_below, report_right, sidecar_users};
 use super::files::{config_maps, has_files};
-use crate::api::OverlayNode;
+use crate::resource::OverlayNode;
 
 /// The size of the status is limited. Further warnings appear when these are dealt with.
 const MAX_WARNINGS: usize = 16;

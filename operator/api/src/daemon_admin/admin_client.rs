@@ -15,12 +15,12 @@ use tokio::net::TcpStream;
 ///
 /// Returns `None` if there is no valid HTTP response, or if its body is larger than `max_bytes`: another
 /// program can listen on the address. The caller must set a timeout.
-pub(crate) async fn get(admin: SocketAddr, path: &str, max_bytes: usize) -> Option<(StatusCode, String)> {
+pub async fn get(admin: SocketAddr, path: &str, max_bytes: usize) -> Option<(StatusCode, String)> {
     get_over(TcpStream::connect(admin).await.ok()?, &admin.to_string(), path, max_bytes).await
 }
 
 /// [`get`] on a connection to `host` that is open already.
-pub(crate) async fn get_over(
+pub async fn get_over(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     host: &str,
     path: &str,

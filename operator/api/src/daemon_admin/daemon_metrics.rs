@@ -4,7 +4,7 @@
 
 /// The metrics of one daemon. A pod may run any image, so the text may be anything.
 #[derive(Clone, Copy)]
-pub(crate) struct DaemonMetrics<'a>(pub &'a str);
+pub struct DaemonMetrics<'a>(pub &'a str);
 
 /// One line of the text.
 struct Sample<'a> {
@@ -33,38 +33,38 @@ impl<'a> Sample<'a> {
 
 impl<'a> DaemonMetrics<'a> {
     /// The value of the first series of a metric.
-    pub(crate) fn value(self, name: &str) -> Option<u64> {
+    pub fn value(self, name: &str) -> Option<u64> {
         self.samples(name).next()?.value()
     }
 
     /// The same with its fraction.
-    pub(crate) fn ratio(self, name: &str) -> Option<f64> {
+    pub fn ratio(self, name: &str) -> Option<f64> {
         self.samples(name).next()?.number
     }
 
     /// The value of the series that has `label`, such as `role="kept"`.
-    pub(crate) fn value_with(self, name: &str, label: &str) -> Option<u64> {
+    pub fn value_with(self, name: &str, label: &str) -> Option<u64> {
         self.samples(name).find(|sample| sample.labels.contains(label))?.value()
     }
 
     /// The sum of all series of a metric. None if it has none.
-    pub(crate) fn sum(self, name: &str) -> Option<u64> {
+    pub fn sum(self, name: &str) -> Option<u64> {
         let values: Option<Vec<u64>> = self.samples(name).map(|sample| sample.value()).collect();
         values?.into_iter().reduce(u64::saturating_add)
     }
 
     /// How many of the daemon's stored objects lack their copy on a second daemon, although the daemon has peers.
-    pub(crate) fn unpaired_objects(self) -> u64 {
+    pub fn unpaired_objects(self) -> u64 {
         self.value("overlay_objects_unpaired").unwrap_or(0)
     }
 
     /// The daemon's version.
-    pub(crate) fn version(self) -> Option<&'a str> {
+    pub fn version(self) -> Option<&'a str> {
         self.label_values("overlay_build_info", "version").next()
     }
 
     /// The value of `label` in each series of a metric.
-    pub(crate) fn label_values(self, name: &str, label: &str) -> impl Iterator<Item = &'a str> {
+    pub fn label_values(self, name: &str, label: &str) -> impl Iterator<Item = &'a str> {
         let start = format!("{label}=\"");
         self.samples(name).filter_map(move |sample| {
             let (_, rest) = sample.labels.split_once(&start)?;
@@ -76,11 +76,6 @@ impl<'a> DaemonMetrics<'a> {
         self.0.lines().filter_map(move |line| Sample::parse(line, name))
     }
 }
-
-/// The series that the operator requires, as an idle daemon without peers serves them. The first series of a metric
-/// counts, so a test puts its own lines before these.
-#[cfg(test)]
-pub(crate) const IDLE_DAEMON: &str = include_str!("idle-daemon.prom");
 
 #[cfg(test)]
 mod tests {

@@ -6,6 +6,6 @@
 //! | `daemon_metrics` | parses the text of `/metrics` |
 //! | `values` | finds problems of a mesh's key-value store in those metrics |
 
-pub(crate) mod admin_client;
-pub(crate) mod daemon_metrics;
-pub(crate) mod values;
+pub mod admin_client;
+pub mod daemon_metrics;
+pub mod values;

@@ -16,12 +16,12 @@ use kube::config::KubeconfigError;
 use tower::BoxError;
 
 /// The end of the message for an error response that is not in the API server's format.
-pub(crate) const PROXY_HINT: &str = "a proxy may have answered for the API server";
+pub const PROXY_HINT: &str = "a proxy may have answered for the API server";
 
 /// The cause in [`ConnectError::NoCluster`].
-pub(crate) const NO_CLUSTER: &str = "no file in KUBECONFIG or ~/.kube/config chooses a cluster";
+pub const NO_CLUSTER: &str = "no file in KUBECONFIG or ~/.kube/config chooses a cluster";
 /// Its remedy.
-pub(crate) const CHOOSE_CLUSTER: &str = "name your kubeconfig in KUBECONFIG or --kubeconfig, or choose a context with --context or `kubectl config use-context`";
+pub const CHOOSE_CLUSTER: &str = "name your kubeconfig in KUBECONFIG or --kubeconfig, or choose a context with --context or `kubectl config use-context`";
 
 /// Why there is no client for a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -159,7 +159,7 @@ pub(super) fn replace_web_page(mut response: Response<Box<DynBody>>) -> Response
 
 /// The API server's message, or why there is none.
 #[must_use]
-pub(crate) fn describe(error: &kube::Error) -> String {
+pub fn describe(error: &kube::Error) -> String {
     let status = match error {
         kube::Error::Api(status) => status,
         kube::Error::SerdeError(cause) if cause.is_syntax() => return format!("the response is no JSON: {PROXY_HINT}"),

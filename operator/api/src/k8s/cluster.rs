@@ -30,7 +30,7 @@ const BUSY_GRACE: Duration = Duration::from_secs(10);
 
 /// The options that choose a cluster, as for kubectl.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct ClusterArgs {
+pub struct ClusterArgs {
     /// The kubeconfig file [default: KUBECONFIG, or ~/.kube/config]
     #[arg(long, global = true, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
@@ -41,7 +41,7 @@ pub(crate) struct ClusterArgs {
 
 impl ClusterArgs {
     /// A client for commands such as `check` and `wait`. `overlay-operator run` builds its own clients from `config`.
-    pub(crate) async fn client(&self) -> Result<Client, ConnectError> {
+    pub async fn client(&self) -> Result<Client, ConnectError> {
         let config = self.config().await?;
         // These retries take minutes, and hide the responses. So they are outside of the layer that warns.
         let retry = RetryLayer::new(RetryPolicy::server_retry());
@@ -52,7 +52,7 @@ impl ClusterArgs {
     }
 
     /// The configuration, with the cluster and the proxy that kubectl would use. Waits for a credential plugin.
-    pub(crate) async fn config(&self) -> Result<Config, ConnectError> {
+    pub async fn config(&self) -> Result<Config, ConnectError> {
         let mut kubeconfig = self.kubeconfig.as_deref().map_or_else(kubeconfig::read_default, kubeconfig::read)?;
         if self.context.is_some() {
             kubeconfig.current_context.clone_from(&self.context);
@@ -95,7 +95,7 @@ fn warn_of_outage(response: Response<Box<DynBody>>) -> Response<Box<DynBody>> {
 
 /// Every client is built with this, so that its errors [have their causes and no secrets](super::client_error),
 /// and each attempt of a request has a time limit. That leaves out the wait for a credential plugin, and so for a login.
-pub(crate) fn client_builder(mut config: Config) -> Result<ClientBuilder<HttpService>, ConnectError> {
+pub fn client_builder(mut config: Config) -> Result<ClientBuilder<HttpService>, ConnectError> {
     let context = ErrorContext::new(&config);
     let token = TokenSource::take_from(&mut config.auth_info)?;
     let service = connections::service(&config).map_err(|error| context.build_error(&error))?;

@@ -12,7 +12,7 @@ use overlay_client::ObjectName;
 use overlay_files::source::{Snapshot, SyncError};
 
 /// The entries of `data` and `binaryData`, by their names.
-pub(crate) fn files(config_map: ConfigMap) -> BTreeMap<String, Bytes> {
+pub fn files(config_map: ConfigMap) -> BTreeMap<String, Bytes> {
     let texts = config_map.data.into_iter().flatten().map(|(name, text)| (name, Bytes::from(text)));
     let binaries = config_map.binary_data.into_iter().flatten().map(|(name, bytes)| (name, Bytes::from(bytes.0)));
     texts.chain(binaries).collect()
@@ -21,6 +21,6 @@ pub(crate) fn files(config_map: ConfigMap) -> BTreeMap<String, Bytes> {
 /// The version of these files: the hash of their archive, which the code calls `content`.
 ///
 /// Fails if a name can't be that of a file directly in a folder.
-pub(crate) fn content(files: &BTreeMap<String, Bytes>) -> Result<ObjectName, SyncError> {
+pub fn content(files: &BTreeMap<String, Bytes>) -> Result<ObjectName, SyncError> {
     Snapshot::of_files(files.clone())?.content_name()
 }

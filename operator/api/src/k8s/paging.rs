@@ -9,7 +9,7 @@ use kube::api::{Api, ListParams};
 use serde::de::DeserializeOwned;
 
 /// A list that is being read. Call [`Self::next_page`] until it returns None.
-pub(crate) struct Pages<K> {
+pub struct Pages<K> {
     api: Api<K>,
     /// The request for the next page.
     params: ListParams,
@@ -18,12 +18,12 @@ pub(crate) struct Pages<K> {
 
 impl<K: Clone + DeserializeOwned + Debug> Pages<K> {
     /// Lists the objects that `params` selects, in pages of `params.limit` objects. Sends no request yet.
-    pub(crate) fn new(api: Api<K>, params: ListParams) -> Self {
+    pub fn new(api: Api<K>, params: ListParams) -> Self {
         Self { api, params, is_finished: false }
     }
 
     /// Reads one page, with one request. After the last page, returns None without a request.
-    pub(crate) async fn next_page(&mut self) -> kube::Result<Option<Vec<K>>> {
+    pub async fn next_page(&mut self) -> kube::Result<Option<Vec<K>>> {
         if self.is_finished() {
             return Ok(None);
         }
@@ -35,7 +35,7 @@ impl<K: Clone + DeserializeOwned + Debug> Pages<K> {
     }
 
     /// Whether the last page has been read.
-    pub(crate) fn is_finished(&self) -> bool {
+    pub fn is_finished(&self) -> bool {
         self.is_finished
     }
 }

@@ -9,7 +9,7 @@ use crate::build::labels::ZONE;
 
 /// A pod's node and zone. It is displayed as an addition to the pod's name, such as " on node a in zone b".
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Placement {
+pub struct Placement {
     /// None until the pod is scheduled.
     pub node: Option<String>,
     /// Pods have the zone of their node from Kubernetes 1.35 on.
@@ -17,7 +17,8 @@ pub(crate) struct Placement {
 }
 
 impl Placement {
-    pub(crate) fn of(pod: &Pod) -> Self {
+    /// Reads it from the pod's spec and labels.
+    pub fn of(pod: &Pod) -> Self {
         let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone());
         let zone = pod.labels().get(ZONE).filter(|zone| !zone.is_empty()).cloned();
         Self { node, zone }

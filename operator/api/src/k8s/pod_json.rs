@@ -9,12 +9,12 @@ use crate::build::names;
 const KUBERNETES_DEFAULT_MODE: u64 = 0o644;
 
 /// The elements of a list. A missing list has none.
-pub(crate) fn list(value: &Value) -> &[Value] {
+pub fn list(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
 /// All containers, including init containers.
-pub(crate) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
+pub fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
     list(&pod["spec"]["containers"]).iter().chain(list(&pod["spec"]["initContainers"]))
 }
 
@@ -27,12 +27,12 @@ pub(crate) fn lasting_containers(pod: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// The content of a string. Anything else is empty.
-pub(crate) fn text(value: &Value) -> &str {
+pub fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
 /// The mounts of all containers.
-pub(crate) fn mounts(pod: &Value) -> impl Iterator<Item = &Value> {
+pub fn mounts(pod: &Value) -> impl Iterator<Item = &Value> {
     containers(pod).flat_map(|container| list(&container["volumeMounts"]))
 }
 
@@ -43,35 +43,35 @@ pub(crate) fn program_mounts<'a>(container: &'a Value, volume: &str) -> impl Ite
 }
 
 /// A mount's path with a `/` at its end, so that `/etc/app` and `/etc/app/` compare as equal.
-pub(crate) fn folder(mount: &Value) -> String {
+pub fn folder(mount: &Value) -> String {
     let path = text(&mount["mountPath"]);
     format!("{}/", path.strip_suffix('/').unwrap_or(path))
 }
 
 /// Whether a mount shows only a part of its volume. The kubelet never updates such a part of a ConfigMap.
-pub(crate) fn has_sub_path(mount: &Value) -> bool {
+pub fn has_sub_path(mount: &Value) -> bool {
     !text(&mount["subPath"]).is_empty() || !text(&mount["subPathExpr"]).is_empty()
 }
 
 /// A volume itself and, if it is projected, its sources. Each may have a member such as `configMap` or `secret`.
-pub(crate) fn sources(volume: &Value) -> impl Iterator<Item = &Value> {
+pub fn sources(volume: &Value) -> impl Iterator<Item = &Value> {
     list(&volume["projected"]["sources"]).iter().chain([volume])
 }
 
 /// A volume that has one ConfigMap and nothing else. Only such a volume can be taken over.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ConfigMapVolume<'a> {
+pub struct ConfigMapVolume<'a> {
     /// The name of the volume.
-    pub(crate) name: &'a str,
+    pub name: &'a str,
     /// The reference to the ConfigMap, with `name`, `items` and `optional`.
-    pub(crate) source: &'a Value,
+    pub source: &'a Value,
     /// The permission bits of files without a `mode` of their own.
-    pub(crate) default_mode: u64,
+    pub default_mode: u64,
 }
 
 impl<'a> ConfigMapVolume<'a> {
     /// None unless `volume` is a `configMap` volume, or a projected volume whose only source is a ConfigMap.
-    pub(crate) fn of(volume: &'a Value) -> Option<Self> {
+    pub fn of(volume: &'a Value) -> Option<Self> {
         // A projected volume with several sources takes the second arm too. It has no `configMap`, and so gives None.
         let (kind, pointer) = match list(&volume["projected"]["sources"]) {
             [_] => ("projected", "/projected/sources/0/configMap"),
@@ -83,7 +83,7 @@ impl<'a> ConfigMapVolume<'a> {
     }
 
     /// The permission bits of the file for an element of `items`.
-    pub(crate) fn mode_of(self, item: &Value) -> u64 {
+    pub fn mode_of(self, item: &Value) -> u64 {
         item["mode"].as_u64().unwrap_or(self.default_mode)
     }
 
@@ -91,7 +91,7 @@ impl<'a> ConfigMapVolume<'a> {
     ///
     /// The kubelet writes its files as root, and the follower as its own user. With a mode such as 0400, a takeover
     /// could thus lock the program out. If this returns false, the volume stays with the kubelet.
-    pub(crate) fn stays_readable(self, pod: &Value) -> bool {
+    pub fn stays_readable(self, pod: &Value) -> bool {
         // Without `items`, every key of the ConfigMap becomes a file with the default mode.
         let modes = match list(&self.source["items"]) {
             [] => vec![self.default_mode],

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use super::client_error::PROXY_HINT;
 
 /// Reads the object `name`. None only if the API server says that it does not exist.
-pub(crate) async fn get<K>(api: &Api<K>, name: &str) -> kube::Result<Option<K>>
+pub async fn get<K>(api: &Api<K>, name: &str) -> kube::Result<Option<K>>
 where
     K: Resource + Clone + DeserializeOwned + Debug,
 {
@@ -19,7 +19,7 @@ where
 }
 
 /// As [`get`], for the response to any request that returns one object.
-pub(crate) fn found<K: Resource>(response: kube::Result<K>) -> kube::Result<Option<K>> {
+pub fn found<K: Resource>(response: kube::Result<K>) -> kube::Result<Option<K>> {
     match response {
         Ok(object) if object.meta().name.is_some() => Ok(Some(object)),
         Ok(_) => Err(empty_response()),
@@ -29,7 +29,7 @@ pub(crate) fn found<K: Resource>(response: kube::Result<K>) -> kube::Result<Opti
 }
 
 /// The error for a success that lacks a field which the API server always sends.
-pub(crate) fn empty_response() -> kube::Error {
+pub fn empty_response() -> kube::Error {
     let message = format!("the response lacks the requested object: {PROXY_HINT}");
     kube::Error::Api(Status::failure(&message, "BadGateway").with_code(502).boxed())
 }

@@ -3,13 +3,13 @@
 use k8s_openapi::apimachinery::pkg::version::Info;
 use kube::Client;
 
-use crate::api::minor_version;
+use crate::resource::minor_version;
 
 /// The first Kubernetes that derives pod-level limits from the limits of a pod's containers.
 const FIRST_WITH_DERIVED_LIMITS: (u32, u32) = (1, 37);
 
 /// Whether the API server derives pod-level limits. None if its answer names no version.
-pub(crate) async fn derives_pod_limits(client: &Client) -> Result<Option<bool>, kube::Error> {
+pub async fn derives_pod_limits(client: &Client) -> Result<Option<bool>, kube::Error> {
     let info = client.apiserver_version().await?;
     Ok(effective_version(&info).map(|version| version >= FIRST_WITH_DERIVED_LIMITS))
 }

@@ -6,6 +6,7 @@ use tower::BoxError;
 use tower::util::BoxService;
 
 /// The size of a queue between two layers. Further requests wait for capacity. kube's own queue has the same size.
-pub(crate) const MAX_QUEUED_REQUESTS: usize = 1024;
+pub const MAX_QUEUED_REQUESTS: usize = 1024;
 
-pub(crate) type HttpService = BoxService<Request<Body>, Response<Box<DynBody>>, BoxError>;
+/// Sends a request to the API server.
+pub type HttpService = BoxService<Request<Body>, Response<Box<DynBody>>, BoxError>;

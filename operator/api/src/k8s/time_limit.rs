@@ -15,12 +15,12 @@ use tower::{BoxError, Service};
 
 /// Time limit for the response to one request. The API server usually needs milliseconds. The limit leaves time for an
 /// admission webhook, which may take 10 seconds, and is below the API server's own limit of a minute.
-pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Applies [`REQUEST_TIMEOUT`] to a whole response, including its body.
 ///
-/// For a stream, the limit covers only the headers. [`super::retry`] limits the silence of a watch. The error is
-/// [`Elapsed`].
+/// For a stream, the limit covers only the headers. The controllers limit the silence of a watch themselves. The
+/// error is [`Elapsed`].
 pub(crate) struct TimeLimit<S>(pub S);
 
 impl<S> Service<Request<Body>> for TimeLimit<S>

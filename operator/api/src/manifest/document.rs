@@ -6,9 +6,9 @@ use super::error::{ManifestError, Violation};
 use super::node::{Child, Content};
 use super::yaml::Parser;
 use super::{schema, text};
-use crate::api::{API_VERSION, GROUP, InvalidSize, KIND, NullSwitch, OverlayNode, TlsSource};
 use crate::build::names::DEFAULT_NAMESPACE;
 use crate::build::{self, BuildError, Layout};
+use crate::resource::{API_VERSION, GROUP, InvalidSize, KIND, NullSwitch, OverlayNode, TlsSource};
 
 /// A valid manifest.
 #[derive(Clone, Debug, PartialEq)]

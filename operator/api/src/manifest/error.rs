@@ -19,7 +19,7 @@ pub struct ManifestError {
 
 impl ManifestError {
     /// An error that concerns a whole file.
-    pub(crate) fn file(source: &str, message: impl Into<String>) -> Self {
+    pub fn file(source: &str, message: impl Into<String>) -> Self {
         Self { source: source.to_owned(), document: 0, line: None, field: String::new(), message: message.into() }
     }
 }

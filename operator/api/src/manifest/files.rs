@@ -11,8 +11,8 @@ use overlay_service::stderr::print_line;
 
 use super::document::{Manifest, Object, Reader};
 use super::error::ManifestError;
-use crate::api::KIND;
 use crate::build::names;
+use crate::resource::KIND;
 
 /// Size of all files together. The size of one object is left to the API server: a document can be a list of many.
 const MAX_BYTES: u64 = 128 << 20;

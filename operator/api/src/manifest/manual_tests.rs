@@ -43,7 +43,7 @@ fn check_other_yaml(block: &str, page: &str) {
 
 #[test]
 fn the_examples_in_the_manual_are_valid() {
-    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut pages = vec![repository.join("README.md")];
     for folder in FOLDERS {
         pages.extend(pages_below(&repository.join(folder)));

@@ -95,7 +95,7 @@ fn known_fields(schema: &Value, pointer: &str) -> Vec<String> {
 }
 
 /// Names the most similar known field, or lists all of them if none is similar.
-pub(crate) fn suggestion(name: &str, known: &[String]) -> String {
+pub fn suggestion(name: &str, known: &[String]) -> String {
     let lower = name.to_lowercase();
     let nearest = known.iter().map(|k| (strsim::damerau_levenshtein(&lower, &k.to_lowercase()), k)).min();
     match nearest {

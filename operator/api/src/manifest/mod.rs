@@ -21,8 +21,8 @@ mod write;
 pub use document::{Manifest, Object, parse};
 pub use error::ManifestError;
 pub use files::{Loaded, Stamp, load, load_objects, stamp};
-pub(crate) use message::suggestion;
-pub(crate) use schema::metadata_fields;
+pub use message::suggestion;
+pub use schema::metadata_fields;
 pub(crate) use untyped::UntypedDocument;
 pub use write::to_yaml;
 

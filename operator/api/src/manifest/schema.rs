@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::error::Violation;
 use super::message;
-use crate::api;
+use crate::resource;
 
 /// The schema of the CRD in the forms that validation needs.
 struct Schema {
@@ -23,7 +23,7 @@ struct Schema {
 
 /// `None` if the CRD is not a valid schema. Tests rule that out.
 static SCHEMA: LazyLock<Option<Schema>> = LazyLock::new(|| {
-    let mut crd = api::crd_schema().ok()?;
+    let mut crd = resource::crd_schema().ok()?;
     crd.get_mut("properties")?.as_object_mut()?.remove("status");
     // Whether a rollout is new depends on the command, so `local` checks that itself. The library can't parse the rule.
     let rules = crd.pointer_mut("/properties/spec/properties/values/x-kubernetes-validations")?.as_array_mut()?;
@@ -134,7 +134,7 @@ fn make_strict(schema: &mut Value) {
     if map.contains_key("properties") && is_closed {
         map.insert("additionalProperties".into(), false.into());
     }
-    if map.get("pattern").is_some_and(|pattern| pattern == api::QUANTITY_PATTERN) {
+    if map.get("pattern").is_some_and(|pattern| pattern == resource::QUANTITY_PATTERN) {
         map.remove("not");
         map.insert("type".into(), json!(["number", "string"]));
         map.insert(message::EXPECTED.into(), "a number such as 2, 500m or 64Mi".into());
@@ -164,7 +164,7 @@ fn notation(schema: &Map<String, Value>) -> Option<&str> {
 }
 
 /// The fields that the `metadata` of any object may have.
-pub(crate) fn metadata_fields() -> Vec<String> {
+pub fn metadata_fields() -> Vec<String> {
     let schema = metadata_schema();
     let fields = schema["properties"].as_object().into_iter().flat_map(Map::keys);
     fields.cloned().chain(["generateName".to_owned()]).collect()

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use overlay_protocol::config;
 
 use super::*;
-use crate::api::{OverlayNode, TlsSource};
 use crate::build::{self, Layout, names};
+use crate::resource::{OverlayNode, TlsSource};
 
 const HEAD: &str = "apiVersion: overlay.rustyonions.io/v1alpha1\nkind: OverlayNode\n";
 
@@ -20,7 +20,7 @@ fn errors(text: &str) -> Vec<String> {
 }
 
 fn rows(directory: &str) -> Vec<(String, String)> {
-    let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/manifests").join(directory);
+    let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/manifests").join(directory);
     let mut rows: Vec<_> = fs::read_dir(directory)
         .unwrap()
         .map(|entry| entry.unwrap().path())
@@ -73,7 +73,7 @@ fn good_manifests_give_configuration_files_that_daemons_accept() {
 
 #[test]
 fn the_example_is_valid() {
-    let text = include_str!("../../../deploy/examples/mesh.yaml");
+    let text = include_str!("../../../../deploy/examples/mesh.yaml");
     let nodes = parse(text, "mesh.yaml").unwrap();
     assert_eq!(nodes.len(), 1);
     assert_eq!((names::name(&nodes[0].node), nodes[0].node.spec.replicas), ("mesh", 3));
@@ -82,12 +82,12 @@ fn the_example_is_valid() {
 #[test]
 fn missing_fields_get_their_defaults() {
     let node = parse_one("metadata: {name: m}\nspec: {}\n");
-    assert_eq!(node.spec, crate::api::OverlayNodeSpec::default());
+    assert_eq!(node.spec, crate::resource::OverlayNodeSpec::default());
     assert_eq!(node.metadata.namespace.as_deref(), Some("default"));
     let node = parse_one(
         "metadata: {name: m, namespace: other}\nspec: {limits: {timeouts: {idle: 1m}}, gossip: {fanout: 2}}\n",
     );
-    assert_eq!(node.spec.limits.timeouts.idle, crate::api::Duration::from_secs(60));
+    assert_eq!(node.spec.limits.timeouts.idle, crate::resource::Duration::from_secs(60));
     assert_eq!((node.spec.limits.timeouts.read.as_millis(), node.spec.limits.inflight), (5_000, 512));
     assert_eq!((node.spec.gossip.fanout, node.spec.gossip.dedupe.window.as_millis()), (2, 120_000));
     assert_eq!(node.metadata.namespace.as_deref(), Some("other"));

@@ -52,7 +52,7 @@ pub fn crd_yaml() -> Result<String, CrdError> {
 
 /// The definition's schema of an OverlayNode, from the copy that `deploy/generate` writes. Deriving it from the types
 /// would take most of the time that `inject` and `local` need to start.
-pub(crate) fn crd_schema() -> Result<Value, serde_json::Error> {
+pub fn crd_schema() -> Result<Value, serde_json::Error> {
     serde_json::from_str(include_str!("schema.json"))
 }
 

@@ -191,6 +191,9 @@ pub struct FileStatus {
 }
 
 impl FileStatus {
+    /// The message of a ConfigMap or key while the operator cannot resolve the names of the mesh.
+    pub const LOOKUP_FAILED: &str = "the operator's DNS lookup of the mesh's Services fails";
+
     /// Whether pods have failed on the content, even if they are gone by now.
     #[must_use]
     pub fn has_failures(&self) -> bool {
@@ -247,7 +250,7 @@ pub struct FileChange {
 
 impl FileChange {
     /// Whether the new version has this hash, of which the status may have only the beginning.
-    pub(crate) fn is_to(&self, hash: &str) -> bool {
+    pub fn is_to(&self, hash: &str) -> bool {
         hash.starts_with(&self.content)
     }
 

@@ -8,17 +8,17 @@ use super::spec::OverlayNode;
 
 impl OverlayNode {
     /// Whether an operator has seen the latest spec, even if it could not apply it.
-    pub(crate) fn is_spec_observed(&self) -> bool {
+    pub fn is_spec_observed(&self) -> bool {
         self.status.as_ref().is_some_and(|status| status.observed_generation == self.metadata.generation)
     }
 
     /// Whether the latest spec is applied.
-    pub(crate) fn is_spec_applied(&self) -> bool {
+    pub fn is_spec_applied(&self) -> bool {
         self.status.as_ref().is_some_and(|status| status.applied_generation == self.metadata.generation)
     }
 
     /// Whether the OverlayNode is being deleted, so that no spec will be applied any more.
-    pub(crate) fn is_being_deleted(&self) -> bool {
+    pub fn is_being_deleted(&self) -> bool {
         self.metadata.deletion_timestamp.is_some()
     }
 }

@@ -56,7 +56,7 @@ mod crd;
 
 pub use availability::{DaemonLoss, ZoneProtection, ZoneStatus};
 pub use clients::{Application, Client, ObjectAction, OctetStream, Permissions, Sidecar, ValuePermissions};
-pub(crate) use crd::crd_schema;
+pub use crd::crd_schema;
 pub use crd::{CrdError, crd, crd_json, crd_yaml};
 pub use duration::{Duration, DurationError};
 pub use file_status::{
@@ -69,11 +69,9 @@ pub use gossip::{Dedupe, Gossip};
 pub use limits::{Limits, Timeouts};
 pub use logging::{LogFormat, LogLevel, Logging};
 pub use network_policy::{NetworkPeer, NetworkPolicy};
-pub(crate) use null_switches::{LAST_APPLIED, NullSwitch};
+pub use null_switches::{LAST_APPLIED, NullSwitch};
 pub use objects::{Cache, Storage};
-pub(crate) use overlay_service::quantity::{
-    equal as equal_quantities, nanos as quantity_nanos, units as quantity_units,
-};
+pub use overlay_service::quantity::{equal as equal_quantities, nanos as quantity_nanos, units as quantity_units};
 pub use peers::{MAX_PEERS, PeerTransport, Peers, StaticPeer};
 pub use pod::{Image, PodMetadata, PodOverrides, PullPolicy, QUANTITY_PATTERN, Resources, SecretName};
 pub use readiness::{Drain, Readiness};
@@ -92,7 +90,7 @@ pub use transports::{Quic, Tcp, Tor, TorTimeouts, Transports};
 pub use trust::{KeyStatus, RotationPhase, TrustStatus};
 pub use values::Values;
 pub use versions::Versions;
-pub(crate) use versions::minor_version;
+pub use versions::minor_version;
 
 /// The API group.
 pub const GROUP: &str = "overlay.rustyonions.io";

@@ -8,11 +8,12 @@ use serde_json::Value;
 use super::spec::OverlayNode;
 
 /// The annotation in which a client-side `kubectl apply` keeps the manifest.
-pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// A field that is off because it is null.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum NullSwitch {
+pub enum NullSwitch {
+    /// `spec.networkPolicy`.
     NetworkPolicy,
     /// In the entry of `configMaps` with this index.
     Rollout(usize),
@@ -44,7 +45,7 @@ impl NullSwitch {
     }
 
     /// Those that kubectl has last applied, unless somebody has turned them on since.
-    pub(crate) fn last_applied(node: &OverlayNode) -> Vec<Self> {
+    pub fn last_applied(node: &OverlayNode) -> Vec<Self> {
         let manifest = node.annotations().get(LAST_APPLIED).and_then(|text| serde_json::from_str::<Value>(text).ok());
         manifest.iter().flat_map(Self::in_manifest).filter(|switch| switch.is_off(node)).collect()
     }

@@ -40,7 +40,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::api::crd_schema;
+    use crate::resource::crd_schema;
 
     /// The paths of all sizes in `schema`, with the first item of each list.
     fn size_fields(schema: &Value, path: &str) -> Vec<String> {

@@ -2,7 +2,7 @@ use serde_json::Value;
 
 use super::*;
 
-const COMMITTED: &str = include_str!("../../../crds/overlaynodes.overlay.rustyonions.io.yaml");
+const COMMITTED: &str = include_str!("../../../../crds/overlaynodes.overlay.rustyonions.io.yaml");
 /// As JSON, a definition must stay below what `kubectl apply` can store in an annotation.
 const MAX_BYTES: usize = 200_000;
 /// Fields of the spec whose schema is that of Kubernetes. It has neither bounds nor, here, descriptions.

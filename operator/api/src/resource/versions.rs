@@ -25,19 +25,19 @@ impl Versions {
     }
 
     /// The oldest minor version that works with this operator, such as `0.12`.
-    pub(crate) fn oldest_supported() -> String {
+    pub fn oldest_supported() -> String {
         let (major, minor) = OLDEST_SUPPORTED;
         format!("{major}.{minor}")
     }
 
     /// Whether `version` is known to be older than [`Self::oldest_supported`].
-    pub(crate) fn is_too_old(version: &str) -> bool {
+    pub fn is_too_old(version: &str) -> bool {
         minor_version(version).is_some_and(|version| version < OLDEST_SUPPORTED)
     }
 }
 
 /// Major and minor number of a version such as `v1.37.2-eks`.
-pub(crate) fn minor_version(text: &str) -> Option<(u32, u32)> {
+pub fn minor_version(text: &str) -> Option<(u32, u32)> {
     let mut numbers = text.trim_start_matches('v').split('.').map(|number| number.parse().ok());
     let major = numbers.next().flatten()?;
     let minor = numbers.next().flatten()?;

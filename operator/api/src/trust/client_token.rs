@@ -12,7 +12,7 @@ use super::error::TrustError;
 use super::lifetime::Lifetime;
 use super::token::TokenRoot;
 use super::token_pair::{from_seconds, peer_claims, seconds};
-use crate::api::{ObjectAction, Permissions};
+use crate::resource::{ObjectAction, Permissions};
 
 /// Who a client is, and what it may do.
 #[derive(Clone, Debug, PartialEq, Eq)]

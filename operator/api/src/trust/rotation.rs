@@ -8,7 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::lifetime::{LEAF_LIFETIME, TOKEN_LIFETIME};
-use crate::api::{KeyStatus, RotationPhase};
+use crate::resource::{KeyStatus, RotationPhase};
 
 /// Old keys that are trusted at once, at most. A further rotation waits until one is dropped.
 const MAX_RETIRED: usize = 8;

@@ -17,35 +17,36 @@ mod safeguards;
 use serde_json::Value;
 
 use self::safeguards::Reach;
-pub(crate) use self::safeguards::Safeguards;
-use crate::api::Takeover;
+pub use self::safeguards::Safeguards;
 use crate::build::{FILES_VOLUME_PREFIX, files_volume, kubelet_volume, labels, latest_volume};
 use crate::k8s::pod_json::{
     ConfigMapVolume, containers, has_sub_path, lasting_containers, list, mounts, program_mounts, sources, text,
 };
+use crate::resource::Takeover;
 
 /// Kustomize adds ten of these characters to the name of a ConfigMap that it generates.
 const KUSTOMIZE_HASH: &str = "bcdfghkmt2456789";
 
 /// How one pod uses one item of `files`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct VolumeUse {
+pub struct VolumeUse {
     /// Whether no program sees the follower's files.
-    pub(crate) is_unmounted: bool,
+    pub is_unmounted: bool,
     /// Whether a program mounts the ConfigMap with `subPath`, and so keeps the version of the pod's start.
-    pub(crate) has_sub_path: bool,
+    pub has_sub_path: bool,
     /// Whether only init containers that run to completion see the follower's files.
-    pub(crate) is_read_only_at_start: bool,
+    pub is_read_only_at_start: bool,
     /// Whether a container reads the ConfigMap in environment variables.
     pub(crate) has_variables: bool,
     /// Why the program never gets a version that the operator can track, not even by a restart.
-    pub(crate) obstacle: Option<String>,
-    pub(crate) warnings: Vec<String>,
+    pub obstacle: Option<String>,
+    /// Why a change may not reach the program, or may harm it.
+    pub warnings: Vec<String>,
 }
 
 impl VolumeUse {
     /// Examines `pod`. `index` is the position that the item had in `files` when this pod got its follower.
-    pub(crate) fn of(pod: &Value, index: usize, takeover: Option<&Takeover>, safeguards: Safeguards) -> Self {
+    pub fn of(pod: &Value, index: usize, takeover: Option<&Takeover>, safeguards: Safeguards) -> Self {
         let sees_files = |container: &Value| program_mounts(container, &files_volume(index)).next().is_some();
         let is_unmounted = !containers(pod).any(sees_files);
         let is_read_only_at_start = !is_unmounted && !lasting_containers(pod).any(sees_files);
@@ -141,7 +142,7 @@ fn config_map_of<'a>(pod: &'a Value, name: &str) -> Option<&'a str> {
 }
 
 /// The warning for a pod whose containers see each other's processes, although its manifest forbids that.
-pub(crate) fn overridden_isolation(pod: &Value) -> Option<String> {
+pub fn overridden_isolation(pod: &Value) -> Option<String> {
     let warning =
         "has shareProcessNamespace set to false, which signal in files overrides: set it to true, or use notify";
     pod["metadata"]["annotations"].get(labels::PROCESS_SHARING).map(|_| warning.to_owned())

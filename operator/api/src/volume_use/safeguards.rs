@@ -11,22 +11,23 @@ use std::path::Path;
 use serde_json::Value;
 
 use super::advice::{Probe, Reload, Rollout, Setup, advise};
-use crate::api::Takeover;
 use crate::build::{files_volume, names};
 use crate::k8s::pod_json::{containers, lasting_containers, list, program_mounts, text};
+use crate::resource::Takeover;
 
 /// The settings of the OverlayNode that protect pods from a broken version of one key.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Safeguards {
-    pub(crate) has_rollout: bool,
+pub struct Safeguards {
+    /// Whether canaries try each version first.
+    pub has_rollout: bool,
     /// Whether the item of `files` has `notify`, so that the program can refuse a version.
-    pub(crate) can_refuse: bool,
+    pub can_refuse: bool,
 }
 
 impl Safeguards {
     /// Whether new pods start with the user's ConfigMap only because the operator's copy of the stable version does not
     /// exist.
-    pub(crate) fn lacks_stable_copy(self, takeover: &Takeover) -> bool {
+    pub fn lacks_stable_copy(self, takeover: &Takeover) -> bool {
         self.has_rollout && takeover.original == takeover.config_map
     }
 }

@@ -47,7 +47,7 @@ fn assert_warns(warnings: &[String], expected: &str) {
 #[test]
 fn a_pod_of_version_0_4_sees_its_files() {
     let node: Value =
-        serde_json::from_str(include_str!("../../../tests/fixtures/releases/0.4.0/overlaynode.json")).unwrap();
+        serde_json::from_str(include_str!("../../../../tests/fixtures/releases/0.4.0/overlaynode.json")).unwrap();
     let files = &node["status"]["sidecar"]["applications"][0]["files"];
     let mut pod = json!({ "spec": { "initContainers": [files["container"]], "volumes": files["volumes"] } });
     assert!(VolumeUse::of(&pod, 0, None, NONE).is_unmounted);

@@ -13,14 +13,15 @@
 //! [`change_after_admission`].
 
 use kube::ResourceExt;
+use overlay_api::build::{Objects, labels};
+use overlay_api::reason::Reason;
+use overlay_api::resource::{GROUP, KIND, equal_quantities};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::problem::{Problem, Reason};
-use crate::api::{GROUP, KIND, equal_quantities};
-use crate::build::{Objects, labels};
 use crate::k8s::foreign_fields;
 use crate::k8s::kind::ObjectKind;
+use crate::problem::Problem;
 
 /// The annotation with the digest of the desired object. It is a desired field itself, so a new digest causes a write.
 pub(crate) const DIGEST: &str = "overlay.rustyonions.io/applied";

@@ -28,7 +28,7 @@ fn pair(built: &str, stored: &str) -> (DesiredObject, Value) {
 }
 
 fn stateful_set() -> (DesiredObject, Value) {
-    pair(include_str!("../../build/objects/stateful-set.json"), include_str!("live-stateful-set.json"))
+    pair(include_str!("../../../api/src/build/objects/stateful-set.json"), include_str!("live-stateful-set.json"))
 }
 
 fn is_changed(desired: &DesiredObject, existing: &Value) -> bool {

@@ -23,6 +23,7 @@ use futures::{FutureExt, SinkExt};
 use k8s_openapi::jiff::Timestamp;
 use kube::Api;
 use kube::runtime::reflector::ObjectRef;
+use overlay_api::resource::{FileState, OverlayNode, ValuePermissions};
 use overlay_client::{Attempts, Client, Topic, TopicFilter, Values};
 use overlay_files::status::Survey;
 use tokio::sync::watch;
@@ -36,10 +37,9 @@ use super::status::pacing::Pacing;
 use super::status::summary::FilesStatus;
 use super::survey_groups;
 use super::sync::config_maps::{ConfigMapPool, ConfigMaps};
-use super::sync::source::{self, Feed};
+use super::sync::source::{self, Route};
 use super::sync::targets::TargetWriter;
 use super::timing::{REFUSED_PAUSE, REVIEW_INTERVAL, STATUS_BATCH_TIME, WARM_UP};
-use crate::api::{FileState, OverlayNode, ValuePermissions};
 use crate::log_target;
 
 /// A bridge that is ready to run.
@@ -127,10 +127,10 @@ impl Bridge {
         let initial_status = outlet.status.borrow().clone();
         let mut parts = vec![publish(&plan, observed.subscribe(), outlet).boxed()];
         for (config_map, values) in plan.config_maps.iter().zip(source_clients) {
-            let feed = Feed::of_key(&plan, config_map);
-            parts.push(source::keep_written(&config_maps, &plan, feed, values.clone(), &observed).boxed());
-            if let Some(feed) = Feed::of_new_version(&plan, config_map) {
-                parts.push(source::keep_written(&config_maps, &plan, feed, values.clone(), &observed).boxed());
+            let route = Route::of_key(&plan, config_map);
+            parts.push(source::keep_written(&config_maps, &plan, route, values.clone(), &observed).boxed());
+            if let Some(route) = Route::of_new_version(&plan, config_map) {
+                parts.push(source::keep_written(&config_maps, &plan, route, values.clone(), &observed).boxed());
             }
 
             // A ConfigMap that is written to a prefix has neither a rollout nor a target.
@@ -151,7 +151,7 @@ impl Bridge {
             let targets = TargetWriter {
                 api,
                 config_map: config_map.name.clone(),
-                feed: Feed::of_key(&plan, config_map),
+                route: Route::of_key(&plan, config_map),
                 target_key: target_keys.target,
                 values,
             };

@@ -12,6 +12,9 @@ use std::time::{Duration, SystemTime};
 use futures::channel::mpsc;
 use futures::{FutureExt, SinkExt};
 use kube::runtime::reflector::{ObjectRef, Store};
+use overlay_api::build::names;
+use overlay_api::key_secrets::InstallationKeys;
+use overlay_api::resource::OverlayNode;
 use overlay_client::TopicFilter;
 use overlay_transport::restart::{self, Panicked, catch_panic};
 use tokio::sync::watch;
@@ -25,12 +28,9 @@ use super::plan::{Plan, PlannedConfigMap};
 use super::status::summary::FilesStatus;
 use super::sync::config_maps::ConfigMapPool;
 use super::timing::FIRST_COPY_TIMEOUT;
-use crate::api::OverlayNode;
-use crate::build::names;
-use crate::controllers::dereference::PodCounts;
-use crate::controllers::writer::Writer;
-use crate::key_secrets::InstallationKeys;
+use crate::dereference::PodCounts;
 use crate::log_target;
+use crate::writer::Writer;
 
 /// The bridge of a deleted OverlayNode ends within this time. A deletion triggers no reconciliation.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);

@@ -16,16 +16,16 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::SystemTime;
 
+use overlay_api::build::{TLS_CA, names};
+use overlay_api::key_secrets::InstallationKeys;
+use overlay_api::resource::{Permissions, TrustStatus, ValuePermissions};
+use overlay_api::trust::{self, ClientToken, LEAF_LIFETIME, Lifetime, TrustError, renew_at};
 use overlay_client::{Client, Endpoint, KeyExchange, MeshEndpoint, Tls, TokenFile};
 use overlay_protocol::identity::{NameError, SpiffeId, TenantId};
 use tempfile::{NamedTempFile, TempDir};
 use zeroize::Zeroizing;
 
 use super::plan::Plan;
-use crate::api::{Permissions, TrustStatus, ValuePermissions};
-use crate::build::{TLS_CA, names};
-use crate::key_secrets::InstallationKeys;
-use crate::trust::{self, ClientToken, LEAF_LIFETIME, Lifetime, TrustError, renew_at};
 
 /// A tmpfs that every pod has, also with a read-only root file system.
 const SHARED_MEMORY: &str = "/dev/shm";

@@ -15,10 +15,9 @@
 
 use std::collections::BTreeSet;
 
+use overlay_api::build::names;
+use overlay_api::resource::{FileEntry, SidecarStatus};
 use overlay_client::TopicFilter;
-
-use crate::api::{FileEntry, SidecarStatus};
-use crate::build::names;
 
 /// Writes the choice into `sidecar`, the part of the OverlayNode's status from which new pods get their volumes.
 ///

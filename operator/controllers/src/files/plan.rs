@@ -9,12 +9,14 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::ResourceExt;
 use kube::runtime::reflector::ObjectRef;
+use overlay_api::build::{self, names};
+use overlay_api::resource::{
+    ApplicationStatus, ConfigMapSource, FileEntry, OverlayNode, Rollout, SidecarStatus, Takeover,
+};
 use overlay_files::target::TargetKeys;
 use overlay_protocol::identity::{TenantId, Topic, TopicFilter};
 
 use super::mounts::set_mounted_config_maps;
-use crate::api::{ApplicationStatus, ConfigMapSource, FileEntry, OverlayNode, Rollout, SidecarStatus, Takeover};
-use crate::build::{self, names};
 
 /// The mesh of a bridge, and its work there.
 #[derive(Clone, Debug, PartialEq)]

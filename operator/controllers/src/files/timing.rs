@@ -7,10 +7,9 @@
 use std::time::Duration;
 
 use k8s_openapi::jiff::SignedDuration;
+use overlay_api::k8s::time_limit::REQUEST_TIMEOUT;
 use overlay_files::rollout::MIN_OBSERVATION;
 use overlay_files::target::{LAPSE, RENEWAL_INTERVAL};
-
-use crate::k8s::time_limit::REQUEST_TIMEOUT;
 
 // Starting a bridge.
 

@@ -8,9 +8,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use kube::runtime::reflector::{ObjectRef, Store};
+use overlay_api::resource::OverlayNode;
 use overlay_transport::backoff::doubled;
-
-use crate::api::OverlayNode;
 
 /// Delay after the first attempt.
 const FIRST: Duration = Duration::from_secs(1);
@@ -59,7 +58,7 @@ mod tests {
     fn failures_count_per_node_and_deleted_nodes_are_removed() {
         let (store, mut writer) = kube::runtime::reflector::store();
         let node = |name: &str| {
-            let mut node = OverlayNode::new(name, crate::api::OverlayNodeSpec::default());
+            let mut node = OverlayNode::new(name, overlay_api::resource::OverlayNodeSpec::default());
             node.metadata.namespace = Some("a".into());
             node
         };

@@ -13,10 +13,10 @@
 //! `{"f:spec": {"f:replicas": {}}}`.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
+use overlay_api::build::labels::OPERATOR;
 use serde_json::{Value, json};
 
 use super::kind::ObjectKind;
-use crate::build::labels::OPERATOR;
 
 /// Whether an entry of `managedFields` can contain foreign fields. The operator's watches drop all other entries from
 /// their caches, to save memory.

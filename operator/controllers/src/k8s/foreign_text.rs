@@ -6,10 +6,9 @@
 //! [`apply_body`] escapes those characters, so that data keeps its meaning. [`clean`] replaces them in messages,
 //! because people and tools read a status or an event as YAML too.
 
+use overlay_api::resource::OverlayNodeStatus;
 use serde_json::Value;
 use serde_json::value::RawValue;
-
-use crate::api::OverlayNodeStatus;
 
 /// Whether YAML forbids the character or takes it for a line break, or a terminal would obey it, as it obeys ESC.
 fn is_unprintable(character: char) -> bool {

@@ -9,11 +9,11 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{Api, ListParams, ObjectMeta};
 use kube::{Client, Resource, ResourceExt};
+use overlay_api::build::labels::ZONE;
+use overlay_api::k8s::paging::Pages;
 use serde::Deserialize;
 
-use super::paging::Pages;
 use super::shared_query::{Answer, SharedQuery};
-use crate::build::labels::ZONE;
 
 const NODES_PER_PAGE: u32 = 100;
 

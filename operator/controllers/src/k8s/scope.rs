@@ -77,7 +77,7 @@ impl Scope {
 ///
 /// Controllers ask this after a failure, because requests are expected to fail in such a namespace.
 pub(crate) async fn is_deleted(client: &Client, namespace: &str) -> bool {
-    super::namespace::is_deleted(client, namespace).await.unwrap_or(false)
+    overlay_api::k8s::namespace::is_deleted(client, namespace).await.unwrap_or(false)
 }
 
 /// The watch of one namespace. It reports a deleted namespace as empty, and pauses until the namespace exists again.
@@ -103,7 +103,7 @@ impl<K: Send + 'static> NamespaceWatch<K> {
         if self.is_deleted {
             // Wait until the namespace exists again. A failed lookup changes nothing: this loop goes on waiting, and
             // the check below goes on treating the namespace as present.
-            while super::namespace::is_deleted(&self.client, &self.namespace).await.unwrap_or(true) {
+            while overlay_api::k8s::namespace::is_deleted(&self.client, &self.namespace).await.unwrap_or(true) {
                 tokio::time::sleep(LONGEST_RETRY).await;
             }
         }

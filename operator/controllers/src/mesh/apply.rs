@@ -3,19 +3,20 @@
 //! The built objects describe the goal. Written as they are, they would let Kubernetes replace a daemon that holds the
 //! only copy of some data. So [`restart`] first adjusts them to the step that is safe now.
 
+use overlay_api::build::{Objects, names};
+use overlay_api::k8s::client_error::describe;
+
 use super::context::Context;
 use super::dereferenced::Dereferenced;
 use super::poll::Answers;
 use super::rolling::{Notes, loss, restart};
 use super::trust::tls_source::CertificateMode;
-use crate::build::{Objects, names};
-use crate::controllers::apply::apply_changes;
-use crate::controllers::dereference::PodCounts;
-use crate::controllers::diff::DesiredObject;
-use crate::controllers::problem::Problem;
-use crate::k8s::client_error::describe;
+use crate::apply::apply_changes;
+use crate::dereference::PodCounts;
+use crate::diff::DesiredObject;
 use crate::k8s::kind::ObjectKind;
 use crate::log_target;
+use crate::problem::Problem;
 
 /// The state of the daemons' pods, as scaling and applying have found it.
 #[derive(Default)]

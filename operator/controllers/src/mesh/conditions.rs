@@ -14,16 +14,17 @@
 //! status, so that the same facts always result in the same conditions.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use overlay_api::daemon_admin::values::{self, Trouble};
+use overlay_api::reason::Reason;
+use overlay_api::resource::{ConfigMapState, FileState, Finding, OverlayNodeStatus, TlsSource, UpgradePhase};
 
 use super::degradation::{self, has_lost_daemons_since_ready};
 use super::facts::{Facts, SpecState};
 use super::links::LinkTrouble;
 use super::values::ValueState;
-use crate::api::{ConfigMapState, FileState, Finding, OverlayNodeStatus, TlsSource, UpgradePhase};
-use crate::controllers::files::FilesStatus;
-use crate::controllers::problem::{Problem, Reason, truncate};
-use crate::daemon_admin::values::{self, Trouble};
+use crate::files::FilesStatus;
 use crate::k8s::time::whole_seconds;
+use crate::problem::{Problem, truncate};
 
 /// Longest message of a condition, in bytes. Errors of the API server can be much longer.
 pub(super) const MAX_MESSAGE: usize = 1_024;

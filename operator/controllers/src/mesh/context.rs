@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
+use overlay_api::resource::PullPolicy;
+
 use super::diagnose::Diagnoses;
 use super::poll::Polls;
 use super::rolling::config_check::ConfigChecks;
 use super::zones::NodeZones;
-use crate::api::PullPolicy;
-use crate::controllers::capabilities::CapabilityCache;
-use crate::controllers::dereference::Reader;
-use crate::controllers::files::Bridges;
-use crate::controllers::installation::Installation;
-use crate::controllers::writer::Writer;
+use crate::capabilities::CapabilityCache;
+use crate::dereference::Reader;
+use crate::files::Bridges;
+use crate::installation::Installation;
 use crate::telemetry::metrics::Metrics;
+use crate::writer::Writer;
 
 /// The operator's settings, its clients and its caches.
 pub(crate) struct Context {

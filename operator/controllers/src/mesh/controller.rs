@@ -11,20 +11,20 @@ use futures::channel::mpsc;
 use kube::runtime::controller::{self, Action, Controller};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Resource, ResourceExt};
+use overlay_api::build::{labels, names};
+use overlay_api::k8s::client_error::describe;
+use overlay_api::resource::{KIND, OverlayNode};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::context::Context;
 use super::steps::{self, Outcome};
-use crate::api::{KIND, OverlayNode};
-use crate::build::{labels, names};
-use crate::controllers::watch::Watches;
 use crate::k8s::backoff::Backoff;
-use crate::k8s::client_error::describe;
 use crate::k8s::scope;
 use crate::k8s::shutdown::stopped_before_sync;
 use crate::log_target;
 use crate::telemetry::metrics::ReconcileResult;
+use crate::watch::Watches;
 
 /// How often every OverlayNode is reconciled without a change. Secrets are not watched, so this is
 /// how changes to them are noticed.

@@ -14,13 +14,12 @@ use futures::StreamExt;
 use hyper::StatusCode;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use kube::ResourceExt;
+use overlay_api::build::{ADMIN_PORT, config_maps, names};
+use overlay_api::daemon_admin::admin_client;
+use overlay_api::daemon_admin::daemon_metrics::DaemonMetrics;
+use overlay_api::daemon_admin::values::{ValueReport, restored_keys};
+use overlay_api::resource::OverlayNode;
 use tokio::time::{Instant, timeout, timeout_at};
-
-use crate::api::OverlayNode;
-use crate::build::{ADMIN_PORT, config_maps, names};
-use crate::daemon_admin::admin_client;
-use crate::daemon_admin::daemon_metrics::DaemonMetrics;
-use crate::daemon_admin::values::{ValueReport, restored_keys};
 
 /// How many daemons are queried at the same time.
 const CONCURRENCY: usize = 32;
@@ -154,11 +153,11 @@ pub(crate) fn container_status(pod: &Pod) -> Option<&ContainerStatus> {
 
 #[cfg(test)]
 mod tests {
+    use overlay_api::resource::OverlayNodeStatus;
     use serde_json::json;
 
     use super::*;
-    use crate::api::OverlayNodeStatus;
-    use crate::daemon_admin::daemon_metrics::IDLE_DAEMON;
+    use crate::testing::IDLE_DAEMON;
 
     fn parse(text: &str) -> Option<Report> {
         Report::of_daemon(&OverlayNode::new("mesh", Default::default()), DaemonMetrics(text))

@@ -6,9 +6,10 @@
 //! - It has been missing for longer than a start or a restart may take: see [`Absence`].
 //! - It was lost before, and has not been ready since. So no edit of the spec ends a loss.
 
+use overlay_api::resource::DaemonLoss;
+
 use super::diagnose::{Absence, MissingDaemon};
 use super::facts::Facts;
-use crate::api::DaemonLoss;
 
 /// The loss that the new status reports.
 pub(super) fn loss(facts: &Facts<'_>) -> Option<DaemonLoss> {

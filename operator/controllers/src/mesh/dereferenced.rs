@@ -4,11 +4,11 @@
 //! that is read first, so that validating and building need no request.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
+use overlay_api::key_secrets::InstallationKeys;
+use overlay_api::resource::{OverlayNode, TlsSource};
 
 use super::trust::tls_source::CertificateMode;
-use crate::api::{OverlayNode, TlsSource};
-use crate::controllers::dereference::Existing;
-use crate::key_secrets::InstallationKeys;
+use crate::dereference::Existing;
 
 /// A mesh that is about to be applied.
 pub(super) struct Dereferenced<'a> {

@@ -1,8 +1,12 @@
 //! The build step: turns a validated spec into credentials and Kubernetes objects. Sends no request.
 //!
-//! [`crate::build`] defines the objects. This module collects its inputs for a mesh in a cluster.
+//! [`overlay_api::build`] defines the objects. This module collects its inputs for a mesh in a cluster.
 
 use std::time::{Duration, SystemTime};
+
+use overlay_api::build::{self, BuildError, Inputs, MeshClient, Objects, labels, names};
+use overlay_api::reason::Reason;
+use overlay_api::resource::TlsStatus;
 
 use super::context::Context;
 use super::dereferenced::Dereferenced;
@@ -13,10 +17,8 @@ use super::trust::credentials::{MeshProfile, ValidCredentials};
 use super::trust::renewal::credentials_for;
 use super::validate::ValidatedNode;
 use super::{template_record, zones};
-use crate::api::TlsStatus;
-use crate::build::{self, BuildError, Inputs, MeshClient, Objects, labels, names};
-use crate::controllers::problem::{Problem, Reason};
 use crate::k8s::time;
+use crate::problem::Problem;
 
 /// A mesh with valid configuration and credentials.
 pub(super) struct DesiredMesh<'a> {
@@ -51,7 +53,7 @@ impl<'a> DesiredMesh<'a> {
         profile(self.mesh, self.valid, &self.clients)
     }
 
-    /// The inputs of [`crate::build`].
+    /// The inputs of [`overlay_api::build`].
     pub(super) fn inputs(&self) -> Inputs<'_> {
         Inputs {
             node: self.mesh.node,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
+use overlay_api::resource::{Effective, Finding, OverlayNodeStatus, SidecarStatus, TlsStatus, Upgrade};
 
 use super::diagnose::MissingDaemon;
 use super::links::{LinkTrouble, Verdicts};
@@ -15,10 +16,9 @@ use super::rolling::config_check::{ConfigProgress, TargetConfig};
 use super::trust::distributed::Distributed;
 use super::values::ValueState;
 use super::zones::ZoneFacts;
-use crate::api::{Effective, Finding, OverlayNodeStatus, SidecarStatus, TlsStatus, Upgrade};
-use crate::controllers::dereference::PodCounts;
-use crate::controllers::files::FilesStatus;
-use crate::controllers::problem::Problem;
+use crate::dereference::PodCounts;
+use crate::files::FilesStatus;
+use crate::problem::Problem;
 
 /// Everything that a status depends on.
 pub(super) struct Facts<'a> {

@@ -5,17 +5,18 @@
 //!
 //! No step can end the reconciliation. Each returns its part of the [facts](super::facts) for the status.
 
+use overlay_api::build::{self, names};
+use overlay_api::reason::Reason;
+use overlay_api::resource::{ConfigMapStatus, OverlayNode};
+
 use super::apply::PodReport;
 use super::context::Context;
 use super::facts::{DaemonFacts, FileFacts, SpecState, TrustFacts};
 use super::trust::distributed::Distributed;
 use super::trust::renewal::renew;
 use super::version_check::DaemonVersions;
-use crate::api::{ConfigMapStatus, OverlayNode};
-use crate::build::{self, names};
-use crate::controllers::dereference::PodCounts;
-use crate::controllers::files::{FilesStatus, Plan};
-use crate::controllers::problem::Reason;
+use crate::dereference::PodCounts;
+use crate::files::{FilesStatus, Plan};
 use crate::k8s::time;
 use crate::log_target;
 
@@ -109,7 +110,7 @@ pub(super) async fn keep_credentials_valid(
     }
 }
 
-/// Tells the [files controller](crate::controllers::files) which ConfigMaps and files the mesh has, and returns their
+/// Tells the [files controller](crate::files) which ConfigMaps and files the mesh has, and returns their
 /// state.
 ///
 /// Also corrects the sidecar in `spec`. While a stable copy is missing, new pods must mount the user's ConfigMap.

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
+use overlay_api::build::{self, memory_advice};
+use overlay_api::resource::{OverlayNode, equal_quantities};
 
 use super::daemons::container_status;
-use crate::api::{OverlayNode, equal_quantities};
-use crate::build::{self, memory_advice};
 
 /// The memory limits that the kubelet has applied to the daemons' containers, each with the first pod that has it.
 #[derive(Clone, Debug, Default)]
@@ -45,10 +45,10 @@ impl MemoryLimits {
 
 #[cfg(test)]
 mod tests {
+    use overlay_api::build::names;
     use serde_json::{from_value, json};
 
     use super::*;
-    use crate::build::names;
 
     fn warning(spec_limit: &str, applied: [&str; 2]) -> Option<String> {
         let spec = json!({ "resources": { "limits": { "memory": spec_limit } } });

@@ -8,15 +8,16 @@
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::jiff::Timestamp;
+use overlay_api::build::{self, Layout};
+use overlay_api::k8s::client_error::describe;
+use overlay_api::reason::Reason;
+use overlay_api::resource::{CertificateSource, OverlayNode, TlsSource};
 
 use super::context::Context;
 use super::rolling::upgrade;
 use super::template_record;
 use super::trust::tls_source;
-use crate::api::{CertificateSource, OverlayNode, TlsSource};
-use crate::build::{self, Layout};
-use crate::controllers::problem::{Problem, Reason};
-use crate::k8s::client_error::describe;
+use crate::problem::Problem;
 
 /// The chosen image and user id of a mesh's pods. With these, it can tell whether applying the spec restarts the pods.
 pub(super) struct TemplateChoice<'a> {

@@ -10,6 +10,11 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::runtime::reflector::ObjectRef;
+use overlay_api::build::names;
+use overlay_api::daemon_admin::daemon_metrics::DaemonMetrics;
+use overlay_api::daemon_admin::values::{ValueReport, restored_keys};
+use overlay_api::k8s::pods::{is_ready, is_terminating};
+use overlay_api::resource::OverlayNode;
 use tokio::time::Instant;
 
 use super::daemons::{self, Report};
@@ -17,13 +22,8 @@ use super::links::{LinkHistory, LinkReport, Snapshot, Verdicts};
 use super::memory_limits::MemoryLimits;
 use super::version_check::DaemonVersions;
 use super::zones::{NodeZones, ZoneReport, ZoneSurvey};
-use crate::api::OverlayNode;
-use crate::build::names;
-use crate::controllers::dereference::{PodCounts, Reader};
-use crate::controllers::problem::Problem;
-use crate::daemon_admin::daemon_metrics::DaemonMetrics;
-use crate::daemon_admin::values::{ValueReport, restored_keys};
-use crate::k8s::pods::{is_ready, is_terminating};
+use crate::dereference::{PodCounts, Reader};
+use crate::problem::Problem;
 
 /// The time between two polls, for each [`PODS_PER_INTERVAL`] pods that have to be listed.
 const INTERVAL: Duration = Duration::from_secs(30);

@@ -7,6 +7,8 @@
 use k8s_openapi::jiff::Timestamp;
 use kube::Resource;
 use kube::runtime::events::EventType;
+use overlay_api::build::{self, CopiedSecrets, names};
+use overlay_api::resource::{OverlayNode, Upgrade};
 
 use super::conditions::{new_troubles, transition};
 use super::context::Context;
@@ -15,10 +17,8 @@ use super::poll::Answers;
 use super::rolling::upgrade;
 use super::status::{Warning, WarningKind, status, status_and_warnings};
 use super::values::{self, ValueState};
-use crate::api::{OverlayNode, Upgrade};
-use crate::build::{self, CopiedSecrets, names};
-use crate::controllers::events::{Events, Notice};
-use crate::controllers::files::FilesStatus;
+use crate::events::{Events, Notice};
+use crate::files::FilesStatus;
 use crate::k8s::time::whole_seconds;
 
 /// The most warnings in the status about invalid items of an application's `files`.

@@ -11,14 +11,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kube::ResourceExt;
+use overlay_api::build::{self, Inputs, labels, names};
+use overlay_api::resource::{OverlayNode, SidecarStatus};
+use overlay_api::short_list::short_list;
 use overlay_protocol::identity::SpiffeId;
 
-use crate::api::{OverlayNode, SidecarStatus};
-use crate::build::{self, Inputs, labels, names};
-use crate::controllers::application_pod::ApplicationPod;
-use crate::controllers::dereference::{PodCounts, Reader};
-use crate::controllers::problem::Problem;
-use crate::short_list::short_list;
+use crate::application_pod::ApplicationPod;
+use crate::dereference::{PodCounts, Reader};
+use crate::problem::Problem;
 
 /// The most pods that the message names for each cause.
 const MAX_NAMED: usize = 3;

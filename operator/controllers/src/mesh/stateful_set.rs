@@ -1,11 +1,11 @@
 //! Reads a mesh's StatefulSet, and the fields that Kubernetes nests in several optional structs.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
+use overlay_api::build::names;
+use overlay_api::resource::OverlayNode;
 
-use crate::api::OverlayNode;
-use crate::build::names;
-use crate::controllers::dereference::Reader;
-use crate::controllers::problem::Problem;
+use crate::dereference::Reader;
+use crate::problem::Problem;
 
 /// Gets the StatefulSet of `node` from the API server, or None if it does not exist. A decision to stop a daemon can't
 /// rely on the cache, which may not show the operator's previous step yet.

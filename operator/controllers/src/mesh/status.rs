@@ -4,10 +4,11 @@
 //! example, after an invalid edit `configHash` still names the configuration that the daemons run. The same facts always
 //! give the same status, so a mesh that stays as it is causes no writes.
 
+use overlay_api::resource::{Finding, FindingKind, OverlayNodeStatus, Versions};
+
 use super::facts::{Built, DaemonFacts, Facts, SpecState, TrustFacts};
 use super::trust::distributed::Distributed;
 use super::{conditions, degradation, zones};
-use crate::api::{Finding, FindingKind, OverlayNodeStatus, Versions};
 use crate::k8s::foreign_text::{clean, clean_messages};
 
 /// An item of `status.warnings`.

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::jiff::Timestamp;
+use overlay_api::build::{self, names};
+use overlay_api::resource::{OverlayNode, Upgrade};
 use overlay_protocol::identity::SpiffeId;
 
 use super::apply::{PodReport, apply_objects};
@@ -24,12 +26,10 @@ use super::trust::exported_secrets::ExportMode;
 use super::trust::removed_clients;
 use super::validate::validate;
 use super::{follow_up, report, sidecars, zones};
-use crate::api::{OverlayNode, Upgrade};
-use crate::build::{self, names};
-use crate::controllers::dereference::PodCounts;
-use crate::controllers::problem::Problem;
+use crate::dereference::PodCounts;
 use crate::k8s::scope;
 use crate::log_target;
+use crate::problem::Problem;
 
 /// The result of a reconciliation.
 pub(super) enum Outcome {

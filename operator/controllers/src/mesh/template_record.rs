@@ -7,10 +7,10 @@
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use kube::ResourceExt;
+use overlay_api::build::names;
 use serde_json::json;
 
-use crate::build::names;
-use crate::controllers::diff::{self, is_subset};
+use crate::diff::{self, is_subset};
 use crate::k8s::foreign_fields::is_edit_of_pods;
 
 /// The annotation with the digest of the template.

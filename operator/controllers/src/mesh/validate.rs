@@ -3,14 +3,14 @@
 //! The API server has checked the spec already, but perhaps with an older CRD. Without this check,
 //! pods would restart with a configuration that they reject.
 
+use overlay_api::build::{self, Layout, names};
+use overlay_api::resource::{OverlayNode, TlsSource};
 use overlay_protocol::config::{self, DaemonConfig, PeersConfig};
 use overlay_protocol::identity::SpiffeId;
 
 use super::dereferenced::Dereferenced;
 use super::trust::tls_source::uses_pod_identities;
-use crate::api::{OverlayNode, TlsSource};
-use crate::build::{self, Layout, names};
-use crate::controllers::problem::Problem;
+use crate::problem::Problem;
 
 /// The configuration of an OverlayNode's daemons, which they accept.
 pub(super) struct ValidatedNode {
@@ -100,10 +100,10 @@ fn check(config: &DaemonConfig, peers: &[PeersConfig]) -> Result<(), Problem> {
 
 #[cfg(test)]
 mod tests {
+    use overlay_api::reason::Reason;
     use serde_json::json;
 
     use super::*;
-    use crate::controllers::problem::Reason;
 
     /// The CRD's schema accepts some addresses that daemons reject.
     #[test]

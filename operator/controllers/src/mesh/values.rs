@@ -6,9 +6,9 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
+use overlay_api::daemon_admin::values::{Trouble, ValueReport, troubles};
+use overlay_api::resource::{OverlayNode, ValuesStatus};
 
-use crate::api::{OverlayNode, ValuesStatus};
-use crate::daemon_admin::values::{Trouble, ValueReport, troubles};
 use crate::k8s::time::whole_seconds;
 
 /// What the status says about values.
@@ -99,7 +99,7 @@ mod tests {
     fn a_mesh_that_is_scaled_to_zero_has_lost_its_values() {
         let mut node = OverlayNode::new("mesh", Default::default());
         let now = Timestamp::from_second(2_000).unwrap();
-        let running = state(&node, None, &[ValueReport::healthy()], now).unwrap();
+        let running = state(&node, None, &[crate::testing::healthy_values()], now).unwrap();
         node.spec.replicas = 0;
         let stopped = state(&node, Some(&running.status), &[], now).unwrap();
         assert_eq!(stopped.status.lost_at, Some(Time(now)));
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn a_loss_is_reported_only_if_values_without_a_source_are_forgotten() {
-        let full = ValueReport::healthy();
+        let full = crate::testing::healthy_values();
         let sourced = ValueReport { without_source: 0, ..full };
         let deleted = ValueReport { values: 0, tombstones: 10, ..sourced };
         let restarted = ValueReport { values: 0, remembers_since: 2_000, ..sourced };

@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
+use overlay_api::build::labels;
+use overlay_api::reason::Reason;
+use overlay_api::resource::{OverlayNode, Versions};
 use serde_json::Value;
 
 use super::daemons::{self, Responses};
-use crate::api::{OverlayNode, Versions};
-use crate::build::labels;
-use crate::controllers::problem::{Problem, Reason, truncate};
+use crate::problem::{Problem, truncate};
 
 /// The most daemons with the same pod template that are asked.
 const MAX_ASKED_PER_REVISION: usize = 8;

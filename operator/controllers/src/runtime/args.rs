@@ -7,13 +7,12 @@ use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
+use overlay_api::build::{labels, names};
+use overlay_api::k8s::cluster::ClusterArgs;
+use overlay_api::resource::PullPolicy;
 use overlay_service::duration;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
-
-use crate::api::PullPolicy;
-use crate::build::{labels, names};
-use crate::k8s::cluster::ClusterArgs;
 
 /// `overlay-operator run`.
 #[derive(Clone, Debug, clap::Args)]

@@ -5,6 +5,10 @@ use std::sync::Arc;
 use hyper::Request;
 use kube::client::Body;
 use kube::{Client, Config};
+use overlay_api::k8s::client_error::ConnectError;
+use overlay_api::k8s::cluster::client_builder;
+use overlay_api::k8s::service::MAX_QUEUED_REQUESTS;
+use overlay_api::k8s::time_limit::REQUEST_TIMEOUT;
 use tokio::sync::Semaphore;
 use tower::buffer::BufferLayer;
 use tower::layer::layer_fn;
@@ -14,11 +18,7 @@ use tower::util::BoxCloneService;
 use tower::{BoxError, Service, ServiceExt, service_fn};
 
 use super::lease::fence::{self, WriteFence};
-use crate::k8s::client_error::ConnectError;
-use crate::k8s::cluster::client_builder;
 use crate::k8s::read_retry::ReadRetry;
-use crate::k8s::service::MAX_QUEUED_REQUESTS;
-use crate::k8s::time_limit::REQUEST_TIMEOUT;
 
 /// The most requests of one client that wait for a response. Each takes a connection.
 pub(super) const MAX_CONCURRENT_REQUESTS: usize = 64;
@@ -78,12 +78,12 @@ mod tests {
     use futures::future::join_all;
     use kube::Api;
     use kube::api::{DeleteParams, WatchParams};
+    use overlay_api::resource::OverlayNode;
     use prometheus::IntCounter;
     use tokio::net::TcpListener;
     use tokio::time::Instant;
 
     use super::*;
-    use crate::api::OverlayNode;
 
     /// A server that never answers, and its client.
     async fn silent_server() -> (TcpListener, Api<OverlayNode>) {

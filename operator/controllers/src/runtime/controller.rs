@@ -10,19 +10,19 @@ use tokio_util::sync::CancellationToken;
 
 use super::args::Args;
 use super::clients::Clients;
-use crate::controllers::capabilities::CapabilityCache;
-use crate::controllers::dereference::Reader;
-use crate::controllers::events::Events;
-use crate::controllers::files::Bridges;
-use crate::controllers::installation::Installation;
-use crate::controllers::mesh::{self, ConfigChecks, Context, Diagnoses, NodeZones, Polls, Triggers};
-use crate::controllers::signer::Signer;
-use crate::controllers::watch;
-use crate::controllers::writer::Writer;
+use crate::capabilities::CapabilityCache;
+use crate::dereference::Reader;
+use crate::events::Events;
+use crate::files::Bridges;
+use crate::installation::Installation;
 use crate::k8s::nodes::NodeList;
 use crate::k8s::scope::Scope;
+use crate::mesh::{self, ConfigChecks, Context, Diagnoses, NodeZones, Polls, Triggers};
+use crate::signer::Signer;
 use crate::telemetry::health::Health;
 use crate::telemetry::metrics::Metrics;
+use crate::watch;
+use crate::writer::Writer;
 
 /// Reconciles OverlayNodes and signs pod certificates until `stop` is triggered, and then finishes
 /// what has begun.

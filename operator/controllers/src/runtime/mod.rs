@@ -31,12 +31,15 @@ use std::time::Duration;
 pub use args::{Args, LogFilter, LogFormat};
 use clients::Clients;
 use futures::FutureExt;
+use futures::future::LocalBoxFuture;
 use lease::Candidate;
 pub use lease::LeaseLost;
 use lease::fence::WriteFence;
 use lease::installations::Installations;
 use open_files::OpenFiles;
 pub use open_files::TooFewFiles;
+use overlay_api::k8s::client_error::ConnectError;
+use overlay_api::k8s::cluster::client_builder;
 use overlay_service::http::{self, Limits};
 use overlay_service::signals::{Signals, TERMINATION};
 use overlay_service::stderr::{self, Escaped};
@@ -45,8 +48,6 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::k8s::client_error::ConnectError;
-use crate::k8s::cluster::client_builder;
 use crate::log_target;
 use crate::telemetry::health::Health;
 use crate::telemetry::metrics::Metrics;
@@ -98,7 +99,13 @@ pub enum RunError {
 ///
 /// # Errors
 /// The operator cannot start, loses the lease, or is aborted.
-pub async fn run(args: Args) -> Result<(), RunError> {
+pub fn run(args: Args) -> LocalBoxFuture<'static, Result<(), RunError>> {
+    // The crate that polls or boxes a future generates its code. With a plain `async fn`, that would be the program, and
+    // each edit of a command would compile the controllers again.
+    run_until_stopped(args).boxed_local()
+}
+
+async fn run_until_stopped(args: Args) -> Result<(), RunError> {
     start_logging(&args);
     let open_files = OpenFiles::raise(args.watch_namespaces.len())?;
     let metrics = Arc::new(Metrics::new()?);

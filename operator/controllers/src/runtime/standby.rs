@@ -9,10 +9,10 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
 use kube::api::{Api, ApiResource, DynamicObject, ListParams};
+use overlay_api::k8s::client_error::describe;
+use overlay_api::resource::OverlayNode;
 use tokio::time::sleep;
 
-use crate::api::OverlayNode;
-use crate::k8s::client_error::describe;
 use crate::k8s::kind::ObjectKind;
 use crate::k8s::scope;
 use crate::log_target;

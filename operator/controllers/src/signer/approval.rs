@@ -17,14 +17,14 @@ use std::time::Duration;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Resource, ResourceExt};
+use overlay_api::build::{names, tls_source_of};
+use overlay_api::k8s::owners;
+use overlay_api::resource::{CertificateSource, GROUP, KIND, OverlayNode, TlsSource};
+use overlay_api::trust::{LEAF_LIFETIME, RequestError, RequestedKey};
 use overlay_protocol::identity::SpiffeId;
 
-use crate::api::{CertificateSource, GROUP, KIND, OverlayNode, TlsSource};
-use crate::build::{names, tls_source_of};
-use crate::controllers::problem::quote;
 use crate::k8s::certificate_request::PodCertificateRequest;
-use crate::k8s::owners;
-use crate::trust::{LEAF_LIFETIME, RequestError, RequestedKey};
+use crate::problem::quote;
 
 /// Why no certificate is issued.
 #[derive(Clone, Debug, PartialEq, Eq)]

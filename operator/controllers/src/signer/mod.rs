@@ -25,27 +25,27 @@ use kube::runtime::events::EventType;
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Resource, ResourceExt};
+use overlay_api::build::names::SIGNER;
+use overlay_api::k8s::client_error::describe;
+use overlay_api::resource::OverlayNode;
+use overlay_api::trust::{LeafCertificate, RequestedKey, renew_at};
 use overlay_protocol::identity::SpiffeId;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use self::approval::Rejection;
-use super::installation::Installation;
-use crate::api::OverlayNode;
-use crate::build::names::SIGNER;
-use crate::controllers::capabilities::serves_requests;
-use crate::controllers::dereference::Reader;
-use crate::controllers::events::Notice;
-use crate::controllers::writer::Writer;
+use crate::capabilities::serves_requests;
+use crate::dereference::Reader;
+use crate::events::Notice;
+use crate::installation::Installation;
 use crate::k8s::certificate_request::PodCertificateRequest;
-use crate::k8s::client_error::describe;
 use crate::k8s::retry;
 use crate::k8s::shutdown::stopped_before_sync;
 use crate::k8s::time::whole_seconds;
 use crate::log_target;
 use crate::telemetry::metrics::{Metrics, RequestResult};
-use crate::trust::{LeafCertificate, RequestedKey, renew_at};
+use crate::writer::Writer;
 
 /// Requests that are handled at the same time.
 const CONCURRENCY: u16 = 16;

@@ -4,10 +4,11 @@
 
 use std::sync::Arc;
 
+use overlay_api::build::names;
+use overlay_api::resource::{
+    ConfigMapState, OverlayNode, OverlayNodeStatus, RolloutState, UpgradePhase, ZoneProtection,
+};
 use prometheus::{IntGaugeVec, Opts, Registry};
-
-use crate::api::{ConfigMapState, OverlayNode, OverlayNodeStatus, RolloutState, UpgradePhase, ZoneProtection};
-use crate::build::names;
 
 /// The end of a metric's name, its help, and its value. A mesh without a value has no series.
 type Gauge = (&'static str, &'static str, fn(&OverlayNodeStatus) -> Option<i64>);

@@ -4,6 +4,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use kube::runtime::reflector::Store;
+use overlay_api::resource::OverlayNode;
 use overlay_service::stderr;
 use prometheus::core::Collector;
 use prometheus::{
@@ -11,7 +12,6 @@ use prometheus::{
 };
 
 use super::meshes;
-use crate::api::OverlayNode;
 use crate::k8s::kind::ObjectKind;
 
 /// What a write to the API server changes.

@@ -11,12 +11,12 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 use kube::api::DynamicObject;
+use overlay_api::build::names;
+use overlay_api::k8s::owners;
+use overlay_api::k8s::pod_json::{list, text};
+use overlay_api::resource::quantity_nanos;
 
 use super::report::Report;
-use crate::api::quantity_nanos;
-use crate::build::names;
-use crate::k8s::owners;
-use crate::k8s::pod_json::{list, text};
 
 /// By default, Kubernetes ignores a utilization that is within this fraction of the target.
 const DEFAULT_TOLERANCE: f64 = 0.1;

@@ -6,11 +6,11 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use overlay_api::build::{labels, names};
+use overlay_api::reason::Reason;
+use overlay_api::resource::{OverlayNode, OverlayNodeStatus};
 
 use super::report::Report;
-use crate::api::{OverlayNode, OverlayNodeStatus};
-use crate::build::{labels, names};
-use crate::controllers::problem::Reason;
 
 /// A mesh that is not ready for this long is stuck, even if its status reports progress.
 const STUCK_AFTER: SignedDuration = SignedDuration::from_hours(1);

@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use overlay_api::build::{client_secret_names, names};
+use overlay_api::resource::{OverlayNode, RotationPhase};
+use overlay_api::trust::LEAF_LIFETIME;
+
 use super::facts::{Facts, PodFacts, Workloads};
 use super::report::{Report, short_list};
-use crate::api::{OverlayNode, RotationPhase};
-use crate::build::{client_secret_names, names};
-use crate::trust::LEAF_LIFETIME;
 
 /// A renewal is overdue if less than this time is left: the last third of the lifetime. The renewal was due after the
 /// first third. Certificates and tokens have the same lifetime, `LEAF_LIFETIME`.

@@ -19,11 +19,11 @@ use futures::AsyncReadExt;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
 use kube::api::{Api, Portforwarder};
+use overlay_api::build::ADMIN_PORT;
+use overlay_api::daemon_admin::admin_client;
 use tokio::time::timeout;
 
 use super::request::get;
-use crate::build::ADMIN_PORT;
-use crate::daemon_admin::admin_client;
 
 /// The most bytes that are read of one response.
 const MAX_BYTES: usize = 256 * 1_024;

@@ -7,16 +7,16 @@ use k8s_openapi::api::coordination::v1::LeaseSpec;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, ResourceRequirements};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
+use overlay_api::build::{labels, names};
+use overlay_api::daemon_admin::daemon_metrics::DaemonMetrics;
+use overlay_api::daemon_admin::values::ValueReport;
+use overlay_api::k8s::placement::Placement;
+use overlay_api::k8s::pods;
+use overlay_api::resource::OverlayNode;
 use serde_json::Value;
 
 use super::autoscalers::{Autoscaler, ScaledPod};
 use super::request::Known;
-use crate::api::OverlayNode;
-use crate::build::{labels, names};
-use crate::daemon_admin::daemon_metrics::DaemonMetrics;
-use crate::daemon_admin::values::ValueReport;
-use crate::k8s::placement::Placement;
-use crate::k8s::pods;
 
 /// Everything that one run of `check` has read.
 pub(super) struct Facts {

@@ -3,12 +3,14 @@
 //! A change takes two steps. The operator writes the ConfigMap into the mesh (`status.configMaps`), and then the pods
 //! apply it (`status.files`). A step that is under way is at most a warning. A failure that needs a person is an error.
 
+use overlay_api::build::{self, names};
+use overlay_api::resource::{
+    ConfigMapState, ConfigMapStatus, FileState, FileStatus, RolloutState, SKIP_ROLLOUT, ways_on,
+};
+
 use super::facts::Workloads;
 use super::report::Report;
 use super::status_warning::StatusWarning;
-use crate::api::{ConfigMapState, ConfigMapStatus, FileState, FileStatus, RolloutState, SKIP_ROLLOUT, ways_on};
-use crate::build::{self, names};
-use crate::controllers::files::FilesStatus;
 
 const ALLOW_DNS: &str = "let the operator's pods reach the cluster's DNS on port 53, over UDP and TCP";
 
@@ -100,7 +102,7 @@ fn judge_config_map(mesh: &str, config_map: &ConfigMapStatus, report: &mut Repor
 }
 
 fn is_failed_lookup(message: Option<&str>) -> bool {
-    message.is_some_and(|message| message.contains(FilesStatus::LOOKUP_FAILED))
+    message.is_some_and(|message| message.contains(FileStatus::LOOKUP_FAILED))
 }
 
 /// Whether a pending key is unlikely to recover.

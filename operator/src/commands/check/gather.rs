@@ -13,6 +13,10 @@ use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, GroupVersionKind};
 use kube::core::{DeserializeGuard, NamespaceResourceScope, PartialObjectMeta};
 use kube::{Client, Resource};
+use overlay_api::build::{TLS_CERTIFICATE, TLS_KEY, TOKEN_ROOT_KEY, labels, names};
+use overlay_api::key_secrets::{TrustState, text};
+use overlay_api::resource::{API_VERSION, KIND, OverlayNode, TlsSource};
+use overlay_api::trust::{Ca, LeafInfo, TokenRoot, TrustError, try_ca};
 use serde_json::Value;
 use tokio::time::timeout;
 
@@ -22,10 +26,6 @@ use super::facts::{Facts, Operator, PodFacts, RotationFacts, Workloads};
 use super::permissions::{self, Account, Subject};
 use super::request::{Known, Unknown, get, list, object, send, server_version, untyped};
 use super::templates::templates;
-use crate::api::{API_VERSION, KIND, OverlayNode, TlsSource};
-use crate::build::{TLS_CERTIFICATE, TLS_KEY, TOKEN_ROOT_KEY, labels, names};
-use crate::key_secrets::{TrustState, text};
-use crate::trust::{Ca, LeafInfo, TokenRoot, TrustError, try_ca};
 
 /// The operator's namespace in the installation guide. It is the guess if no operator is found or named.
 const DEFAULT_NAMESPACE: &str = "overlay-system";
@@ -174,7 +174,7 @@ fn ca_expiry(secret: &Secret) -> Result<Timestamp, TrustError> {
 async fn find_deleted(client: &Client, namespaces: &[String]) -> Vec<String> {
     let mut deleted = Vec::new();
     for name in namespaces {
-        if send(crate::k8s::namespace::is_deleted(client, name)).await.unwrap_or(false) {
+        if send(overlay_api::k8s::namespace::is_deleted(client, name)).await.unwrap_or(false) {
             deleted.push(name.clone());
         }
     }

@@ -11,14 +11,14 @@
 
 use k8s_openapi::api::coordination::v1::LeaseSpec;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use overlay_api::build::names;
+use overlay_api::resource::crd_schema;
+use overlay_api::resource::minor_version;
 use serde_json::Value;
 
 use super::facts::{Facts, Operator};
 use super::report::{Report, short_list};
 use super::request::{Known, Unknown};
-use crate::api::crd_schema;
-use crate::api::minor_version;
-use crate::build::names;
 
 const OLDEST_KUBERNETES: (u32, u32) = (1, 29);
 /// The first Kubernetes on which a MutatingAdmissionPolicy adds our sidecar to pods.
@@ -190,7 +190,7 @@ pub(super) fn injection(facts: &Facts, report: &mut Report) {
 /// Checks the CA, and the root key that signs tokens.
 pub(super) fn keys(facts: &Facts, report: &mut Report) {
     const REPLACE: &str = "replace it: see charts/overlay-operator/docs/keys.md#rotate-the-keys";
-    // `unchecked_meshes` lists the OverlayNodes when only the installation is checked, and feeds `facts.nodes()`.
+    // `unchecked_meshes` lists the OverlayNodes when only the installation is checked, for `facts.nodes()`.
     // Without this list, a lost key would look like a key that no mesh needs yet. So report a failure to read it.
     report.value_or_finding("list the OverlayNodes that need the keys", &facts.unchecked_meshes);
     match usable_key(facts, report, names::CA_SECRET, &facts.ca) {

@@ -4,15 +4,15 @@
 //! say `Ready` after two daemons have crashed. So these checks also use the daemons' pods and metrics.
 
 use k8s_openapi::jiff::Timestamp;
+use overlay_api::build::{memory_advice, names, too_little_memory};
+use overlay_api::daemon_admin::values::{self, Trouble, ValueReport};
+use overlay_api::reason::Reason;
+use overlay_api::resource::{Finding, OverlayNode, OverlayNodeStatus, equal_quantities};
 
 use super::conditions::{FREE_STUCK_PODS, conditions, findings};
 use super::facts::{Facts, PodFacts, Workloads};
 use super::report::{Report, short_list};
 use super::status_warning::{StatusWarning, warns_of_memory};
-use crate::api::{Finding, OverlayNode, OverlayNodeStatus, equal_quantities};
-use crate::build::{memory_advice, names, too_little_memory};
-use crate::controllers::problem::Reason;
-use crate::daemon_admin::values::{self, Trouble, ValueReport};
 
 /// Checks every mesh, and reports the daemons that belong to none.
 pub(super) fn meshes(facts: &Facts, workloads: &Workloads, report: &mut Report) {

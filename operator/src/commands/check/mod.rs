@@ -36,6 +36,9 @@ mod report;
 
 use std::process::ExitCode;
 
+use overlay_api::k8s::client_error::{CHOOSE_CLUSTER, ConnectError, NO_CLUSTER};
+use overlay_api::k8s::cluster::ClusterArgs;
+use overlay_api::k8s::namespace;
 use overlay_service::stderr::print_line;
 use overlay_service::stdout::write_text;
 use serde_json::json;
@@ -44,9 +47,6 @@ use self::facts::Facts;
 use self::gather::Scope;
 use self::report::Report;
 use self::request::Unknown;
-use crate::k8s::client_error::{CHOOSE_CLUSTER, ConnectError, NO_CLUSTER};
-use crate::k8s::cluster::ClusterArgs;
-use crate::k8s::namespace;
 
 /// Check the installation and the meshes of a cluster, and say what to do about each problem
 ///

@@ -8,10 +8,10 @@ use futures::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SelfSubjectAccessReview, SubjectAccessReview};
 use kube::Client;
 use kube::api::{Api, PostParams};
+use overlay_api::build::{labels, names};
+use overlay_api::resource::GROUP;
 
 use super::request::{Known, send};
-use crate::api::GROUP;
-use crate::build::{labels, names};
 
 /// The most access reviews in flight.
 const CONCURRENCY: usize = 16;
@@ -173,5 +173,5 @@ async fn is_allowed(client: &Client, subject: &Subject<'_>, attributes: Resource
         review.spec.resource_attributes = Some(attributes);
         send(Api::all(client.clone()).create(&params, &review)).await?.status
     };
-    Ok(status.ok_or_else(crate::k8s::read::empty_response)?.allowed)
+    Ok(status.ok_or_else(overlay_api::k8s::read::empty_response)?.allowed)
 }

@@ -119,5 +119,5 @@ impl fmt::Display for Report {
 
 /// Joins the first five names, and says how many more there are.
 pub(super) fn short_list(names: &[String]) -> String {
-    crate::short_list::short_list(names, 5)
+    overlay_api::short_list::short_list(names, 5)
 }

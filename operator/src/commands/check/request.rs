@@ -6,11 +6,10 @@ use std::time::Duration;
 use hyper::Request;
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use kube::{Client, Resource};
+use overlay_api::k8s::client_error::{PROXY_HINT, describe};
+use overlay_api::k8s::paging::Pages;
+use overlay_api::k8s::read;
 use serde::de::DeserializeOwned;
-
-use crate::k8s::client_error::{PROXY_HINT, describe};
-use crate::k8s::paging::Pages;
-use crate::k8s::read;
 
 /// The timeout of one request. Each page of a list is a request of its own.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -8,11 +8,12 @@
 
 use std::collections::BTreeMap;
 
+use overlay_api::build::{SidecarUser, labels, names, sidecar_users};
+use overlay_api::resource::OverlayNode;
+
 use super::autoscalers;
 use super::facts::{PodFacts, Workloads};
 use super::report::{Report, short_list};
-use crate::api::OverlayNode;
-use crate::build::{SidecarUser, labels, names, sidecar_users};
 
 const ADD_APPLICATION: &str =
     "add their ServiceAccount to spec.sidecar.applications of the mesh, or remove their label";

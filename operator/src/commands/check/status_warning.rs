@@ -4,8 +4,8 @@
 //! `PROBLEM: REMEDY`, or only the problem. The problem may contain colons too, so the remedy begins after the last
 //! colon that a space follows. A remedy must therefore not contain such a colon.
 
-use crate::api::OverlayNodeStatus;
-use crate::build::too_little_memory;
+use overlay_api::build::too_little_memory;
+use overlay_api::resource::OverlayNodeStatus;
 
 /// Whether `status` warns that `limit` is too little memory for the daemon in `pod`.
 pub(super) fn warns_of_memory(status: &OverlayNodeStatus, pod: &str, limit: &str) -> bool {

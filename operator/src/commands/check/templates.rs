@@ -5,11 +5,11 @@
 
 use kube::api::{DynamicObject, GroupVersionKind};
 use kube::{Client, ResourceExt};
+use overlay_api::build::labels;
+use overlay_api::k8s::owners;
 
 use super::facts::PodFacts;
 use super::request::{Known, list, untyped};
-use crate::build::labels;
-use crate::k8s::owners;
 
 /// A kind of workload.
 struct Kind {

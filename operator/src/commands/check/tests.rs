@@ -1,13 +1,15 @@
 use k8s_openapi::jiff::Timestamp;
+use overlay_api::k8s::placement::Placement;
+use overlay_api::resource::{OverlayNode, Versions, crd_schema};
 use serde_json::from_value;
 
 use super::facts::{Operator, PodFacts, RotationFacts, Workloads};
 use super::report::Level::{self, Error, Skipped, Warning};
 use super::request::Unknown;
 use super::*;
-use crate::api::{OverlayNode, Versions, crd_schema};
-use crate::daemon_admin::daemon_metrics::IDLE_DAEMON;
-use crate::k8s::placement::Placement;
+
+/// The series that `check` requires. The first series of a metric counts, so a test puts its own lines before these.
+const IDLE_DAEMON: &str = include_str!("../../../api/src/daemon_admin/idle-daemon.prom");
 
 fn day(day: i64) -> Timestamp {
     Timestamp::from_second(day * 86_400).unwrap()
@@ -90,7 +92,7 @@ fn with_one_entry(facts: &mut Facts) -> &mut Facts {
 }
 
 fn limit_memory(facts: &mut Facts, limit: &str) {
-    let effective = crate::build::effective(node(facts), None);
+    let effective = overlay_api::build::effective(node(facts), None);
     node(facts).status.as_mut().unwrap().effective = Some(effective);
     daemon(facts).memory_limit = Some(limit.to_owned());
 }
@@ -274,7 +276,7 @@ fn a_rotation_is_shown_and_is_no_fault() {
     let mut facts = healthy();
     let mut report = Report::default();
     node(&mut facts).status.as_mut().unwrap().trust.get_or_insert_default().ca.phase =
-        crate::api::RotationPhase::Retiring;
+        overlay_api::resource::RotationPhase::Retiring;
     judge(&facts, &mut report);
     let found: Vec<_> = report.findings().iter().filter(|finding| finding.message.contains("rotation")).collect();
     assert!(matches!(found[..], [one] if one.level == Level::Ok && one.message.contains("CA is in phase Retiring")));

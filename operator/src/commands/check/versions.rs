@@ -6,10 +6,11 @@
 
 use std::collections::BTreeSet;
 
+use overlay_api::build::names;
+use overlay_api::resource::{OverlayNode, UpgradePhase, Versions, minor_version};
+
 use super::facts::{PodFacts, Workloads};
 use super::report::{Report, short_list};
-use crate::api::{OverlayNode, UpgradePhase, Versions, minor_version};
-use crate::build::names;
 
 /// Warns if this program and the operator differ in their minor versions, or a daemon does not fit the operator.
 pub(super) fn versions(workloads: &Workloads, report: &mut Report) {
@@ -43,7 +44,7 @@ pub(super) fn versions(workloads: &Workloads, report: &mut Report) {
     upgrades(workloads, report);
 }
 
-/// Reports the meshes that don't run the operator's default image yet. `controllers::mesh::rolling::upgrade` explains
+/// Reports the meshes that don't run the operator's default image yet. The controllers' `mesh::rolling::upgrade` explains
 /// how they take turns.
 fn upgrades(workloads: &Workloads, report: &mut Report) {
     let rolling = meshes_in_phase(workloads, UpgradePhase::Rolling);

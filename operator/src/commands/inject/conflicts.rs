@@ -3,11 +3,11 @@
 //! The sidecar shares the pod's ports, and its variables, mounts and volumes replace those of the same name or path.
 //! For example, a container that sets its own `OVERLAY_URL` loses that value. None of this stops the injection.
 
+use overlay_api::k8s::pod_json::{containers, list};
+use overlay_api::resource::SidecarStatus;
 use serde_json::Value;
 
 use super::pod::service_account;
-use crate::api::SidecarStatus;
-use crate::k8s::pod_json::{containers, list};
 
 /// Whether a pod has had a sidecar before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,8 +2,9 @@
 
 use std::io;
 
+use overlay_api::build::labels;
+
 use super::lookup::LookupError;
-use crate::build::labels;
 
 /// Why the manifests cannot be printed. A `title` has the file, line, kind and name of a manifest.
 #[derive(Debug, thiserror::Error)]

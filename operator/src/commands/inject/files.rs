@@ -8,15 +8,15 @@
 //! The admission policy in `charts/overlay-operator/templates/injection.yaml` adds the same: change both.
 
 use k8s_openapi::api::core::v1::VolumeMount;
+use overlay_api::build::{FILES_VOLUME_PREFIX, names};
+use overlay_api::k8s::pod_json::{containers, list};
+use overlay_api::resource::ApplicationFiles;
+use overlay_api::volume_use::{Safeguards, VolumeUse, overridden_isolation};
 use overlay_protocol::identity::TopicFilter;
 use serde_json::Value;
 
 use super::pod::{Position, for_each_container, remove, upsert};
 use super::takeover::program_user;
-use crate::api::ApplicationFiles;
-use crate::build::{FILES_VOLUME_PREFIX, names};
-use crate::k8s::pod_json::{containers, list};
-use crate::volume_use::{Safeguards, VolumeUse, overridden_isolation};
 
 fn is_follower(container: &Value) -> bool {
     container["name"] == names::FILES_CONTAINER

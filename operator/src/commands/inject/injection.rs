@@ -6,6 +6,9 @@
 //! Users may edit an injected container, for example to add a variable. Such an edit survives the next run unless the
 //! OverlayNode offers another sidecar by then. A hash in an annotation of the pod shows whether it does.
 
+use overlay_api::build::{labels, names};
+use overlay_api::k8s::pod_json::{containers, list};
+use overlay_api::resource::{ApplicationFiles, SidecarStatus, quantity_units};
 use overlay_service::stderr::print_line;
 use serde_json::Value;
 
@@ -17,9 +20,6 @@ use super::resources::{self, Injected, Load};
 use super::takeover::{self, TakeoverPlan};
 use super::workload::{self, Mesh, Owner, Pod};
 use super::{files, memory_share, pod, undo};
-use crate::api::{ApplicationFiles, SidecarStatus, quantity_units};
-use crate::build::{labels, names};
-use crate::k8s::pod_json::{containers, list};
 
 /// A pod that is about to get a sidecar.
 pub(super) struct Injection<'a> {

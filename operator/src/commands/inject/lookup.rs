@@ -11,15 +11,15 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{LimitRange, LimitRangeItem, LocalObjectReference, ServiceAccount};
 use kube::api::ListParams;
 use kube::{Api, Client};
+use overlay_api::build::{config_maps, is_entry_pending, labels};
+use overlay_api::k8s::client_error::{ConnectError, describe};
+use overlay_api::k8s::cluster::ClusterArgs;
+use overlay_api::k8s::{read, server_version};
+use overlay_api::resource::{ApplicationFiles, OverlayNode, Resources, SidecarStatus, quantity_units};
 use overlay_protocol::identity::TopicFilter;
 use overlay_service::stderr::print_line;
 
 use super::workload::Mesh;
-use crate::api::{ApplicationFiles, OverlayNode, Resources, SidecarStatus, quantity_units};
-use crate::build::{config_maps, is_entry_pending, labels};
-use crate::k8s::client_error::{ConnectError, describe};
-use crate::k8s::cluster::ClusterArgs;
-use crate::k8s::{read, server_version};
 
 /// How many times an OverlayNode is read until its status has the sidecar for a pod, once a second.
 const ATTEMPTS: u32 = 120;

@@ -5,13 +5,13 @@
 //!
 //! The admission policy in `charts/overlay-operator/templates/injection.yaml` does the same: change both.
 
+use overlay_api::k8s::pod_json::list;
+use overlay_api::resource::quantity_units;
 use serde_json::{Value, json};
 
 use super::pod::{self, Position};
 use super::pod_limits::{self, NANOS_PER_UNIT};
 use super::undo::{self, MEMORY_LIMIT};
-use crate::api::quantity_units;
-use crate::k8s::pod_json::list;
 
 /// The sidecar may take this fraction of the pod's limit, however little the other containers leave.
 const MIN_SHARE_DIVISOR: u64 = 8;

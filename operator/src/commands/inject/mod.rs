@@ -38,6 +38,9 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use overlay_api::build::names;
+use overlay_api::k8s::cluster::ClusterArgs;
+use overlay_api::manifest;
 use overlay_service::stderr::print_line;
 use overlay_service::stdout::write_text;
 
@@ -45,9 +48,6 @@ use self::error::InjectError;
 use self::injection::Injection;
 use self::lookup::{Lookup, LookupError};
 use self::workload::Contents;
-use crate::build::names;
-use crate::k8s::cluster::ClusterArgs;
-use crate::manifest;
 
 /// Add sidecars to manifests of applications
 ///

@@ -6,11 +6,10 @@
 //!
 //! The admission policy in `charts/overlay-operator/templates/injection.yaml` adds the same: change both.
 
+use overlay_api::build::{APPLICATION_VARIABLES, SIDECAR_VOLUMES, labels, names};
+use overlay_api::k8s::pod_json::list;
+use overlay_api::resource::SidecarStatus;
 use serde_json::{Map, Value};
-
-use crate::api::SidecarStatus;
-use crate::build::{APPLICATION_VARIABLES, SIDECAR_VOLUMES, labels, names};
-use crate::k8s::pod_json::list;
 
 /// The ServiceAccount that the pod runs as.
 pub(super) fn service_account(pod: &Value) -> &str {

@@ -8,12 +8,12 @@
 
 use std::collections::BTreeMap;
 
+use overlay_api::k8s::pod_json::list;
+use overlay_api::resource::quantity_nanos;
 use serde_json::Value;
 
 use super::pod::stated_amount;
 use super::undo;
-use crate::api::quantity_nanos;
-use crate::k8s::pod_json::list;
 
 pub(super) const NANOS_PER_UNIT: i128 = 1_000_000_000;
 

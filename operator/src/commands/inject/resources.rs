@@ -14,12 +14,12 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{LimitRangeItem, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use overlay_api::k8s::pod_json::list;
+use overlay_api::resource::quantity_nanos;
 use serde_json::{Value, json};
 
 use super::pod::{list_mut, stated_amount};
 use super::pod_limits::has_pod_level_resources;
-use crate::api::quantity_nanos;
-use crate::k8s::pod_json::list;
 
 /// A resource that decides a pod's QoS class. The defaults are for an injected container that needs an amount and has
 /// none.

@@ -12,14 +12,14 @@
 //!
 //! `charts/overlay-operator/templates/_takeover.tpl` does the same: change both.
 
+use overlay_api::build::{LIVE, SIDECAR_VOLUMES, TAKEOVERS, files_volume, kubelet_volume, labels, latest_volume};
+use overlay_api::k8s::pod_json::{ConfigMapVolume, containers, folder, has_sub_path, list, mounts, sources, text};
+use overlay_api::resource::{ApplicationFiles, SignalSender, Takeover};
 use serde_json::{Value, json};
 
 use super::follower_settings::{self, Item, LatestSettings, TakeoverSettings, VolumeSettings};
 use super::pod::{Position, for_each_container, list_mut, replace_config_map, upsert};
 use super::undo::{TEMPLATE_HASHES, Undo};
-use crate::api::{ApplicationFiles, SignalSender, Takeover};
-use crate::build::{LIVE, SIDECAR_VOLUMES, TAKEOVERS, files_volume, kubelet_volume, labels, latest_volume};
-use crate::k8s::pod_json::{ConfigMapVolume, containers, folder, has_sub_path, list, mounts, sources, text};
 
 /// JSON pointers to the injected containers, which are always the first two init containers.
 const SIDECAR: &str = "/spec/initContainers/0";

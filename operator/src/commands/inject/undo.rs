@@ -6,13 +6,13 @@
 
 use std::collections::BTreeMap;
 
+use overlay_api::build::{FILES_VOLUME_PREFIX, TAKEOVERS, labels, names};
+use overlay_api::k8s::pod_json::text;
+use overlay_api::resource::quantity_nanos;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::pod::{for_each_container, is_sidecar, list_mut, remove, replace_config_map, stated_amount};
-use crate::api::quantity_nanos;
-use crate::build::{FILES_VOLUME_PREFIX, TAKEOVERS, labels, names};
-use crate::k8s::pod_json::text;
 
 /// The follower's environment variables with the hash of its pod template, each with the pod label that supplies it. A
 /// Deployment sets the first label, and a StatefulSet or DaemonSet the second. `takeover` adds these variables if the

@@ -6,11 +6,10 @@
 //! A common mistake is to label the Deployment instead of its pod template. On its way down, the search remembers such
 //! a misplaced or misspelt label. It warns unless the pod has the real label with the same value.
 
+use overlay_api::build::labels::{SIDECAR, SIDECAR_STATUS};
+use overlay_api::manifest::Object;
+use overlay_api::resource::{API_VERSION, KIND, OverlayNode};
 use serde_json::Value;
-
-use crate::api::{API_VERSION, KIND, OverlayNode};
-use crate::build::labels::{SIDECAR, SIDECAR_STATUS};
-use crate::manifest::Object;
 
 /// The manifest that a pod or pod template is part of, such as a Deployment. This is not an owner reference.
 #[derive(Clone, Debug, Default)]

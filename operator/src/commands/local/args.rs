@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use overlay_api::build::names;
+
 use super::output::OutputFormat;
-use crate::build::names;
 
 const EXAMPLES: &str = "\
 Examples:

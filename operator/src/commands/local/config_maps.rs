@@ -9,10 +9,9 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use hyper::body::Bytes;
+use overlay_api::build::names::DEFAULT_NAMESPACE;
+use overlay_api::manifest::{self, ManifestError, Object};
 use serde_json::Value;
-
-use crate::build::names::DEFAULT_NAMESPACE;
-use crate::manifest::{self, ManifestError, Object};
 
 /// The most bytes of all entries of a ConfigMap.
 const MAX_BYTES: usize = 1 << 20;

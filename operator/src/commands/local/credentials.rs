@@ -7,15 +7,15 @@ use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use overlay_api::build::{PEER_TOKEN, TLS_CA, TLS_CERTIFICATE, TLS_KEY, TOKEN_KEYS, names};
+use overlay_api::resource::OverlayNode;
+use overlay_api::trust::{
+    Ca, Client, ClientToken, Lifetime, TOKEN_LIFETIME, TokenPair, TokenRoot, TrustError, Zeroizing, renew_at,
+};
 use overlay_protocol::identity::{SpiffeId, TenantId};
 
 use super::plan::{Daemon, Sidecar};
 use super::runtime_dir::{RuntimeDir, RuntimeDirError, create_storage, replace_private, replace_shared};
-use crate::api::OverlayNode;
-use crate::build::{PEER_TOKEN, TLS_CA, TLS_CERTIFICATE, TLS_KEY, TOKEN_KEYS, names};
-use crate::trust::{
-    Ca, Client, ClientToken, Lifetime, TOKEN_LIFETIME, TokenPair, TokenRoot, TrustError, Zeroizing, renew_at,
-};
 
 /// Longer than any run, so that nothing has to renew certificates. They are useless after the run, because
 /// its CA is gone.

@@ -1,8 +1,9 @@
 //! Tells the user which fields of a manifest work differently here than in a cluster.
 
+use overlay_api::build;
+use overlay_api::resource::{Drain, OverlayNode, OverlayNodeSpec, Transports};
+
 use super::plan::MAX_DRAIN_DELAY_MS;
-use crate::api::{Drain, OverlayNode, OverlayNodeSpec, Transports};
-use crate::build;
 
 /// The notes for one mesh. A field that has its default gets none.
 pub(super) fn notes(node: &OverlayNode) -> Vec<String> {
@@ -32,7 +33,7 @@ pub(super) fn notes(node: &OverlayNode) -> Vec<String> {
 fn replaced_ports(spec: &OverlayNodeSpec) -> Option<String> {
     let defaults = Transports::default();
     let sidecar = spec.sidecar.as_ref();
-    let default_sidecar = serde_json::from_str::<crate::api::Sidecar>("{}").ok();
+    let default_sidecar = serde_json::from_str::<overlay_api::resource::Sidecar>("{}").ok();
     let fields = [
         ("transports.tcp.port", spec.transports.tcp.port != defaults.tcp.port),
         ("transports.quic.port", spec.transports.quic.port != defaults.quic.port),

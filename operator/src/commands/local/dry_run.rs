@@ -2,10 +2,11 @@
 
 use std::time::SystemTime;
 
+use overlay_api::build::{self, names};
+use overlay_api::resource::OverlayNode;
+use overlay_api::trust::{ClientToken, Lifetime, TokenRoot, TrustError};
+
 use super::plan::{self, PlanError};
-use crate::api::OverlayNode;
-use crate::build::{self, names};
-use crate::trust::{ClientToken, Lifetime, TokenRoot, TrustError};
 
 /// Why the manifests are invalid.
 #[derive(Debug, thiserror::Error)]

@@ -8,6 +8,8 @@ use std::future::pending;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use overlay_api::build;
+use overlay_api::resource::{FileMount, OverlayNode};
 use overlay_client::{Client, ObjectName, TenantId, TokenFile, TopicFilter};
 use overlay_files::follower::{FollowOptions, Follower, Reload, ReportOptions};
 use overlay_files::source::{Input, Snapshot, Source, SyncError};
@@ -19,8 +21,6 @@ use tokio_util::sync::CancellationToken;
 use super::config_maps::Entries;
 use super::inputs::Manifests;
 use super::plan::{Daemon, Sidecar};
-use crate::api::{FileMount, OverlayNode};
-use crate::build;
 
 /// The pause after a job has failed. Its daemon or sidecar may not have read a new configuration yet.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

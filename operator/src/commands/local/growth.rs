@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::OverlayNode;
-use crate::build::{has_room_for_newcomers, names};
+use overlay_api::build::{has_room_for_newcomers, names};
+use overlay_api::resource::OverlayNode;
 
 #[derive(Clone, Copy, Debug)]
 struct Size {

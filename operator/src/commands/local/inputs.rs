@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use overlay_api::build::{self, names};
+use overlay_api::manifest::{self, Loaded, ManifestError, Stamp};
+use overlay_api::resource::{CertificateSource, NewTemplates, OverlayNode};
 use overlay_service::stderr::print_line;
 
 use super::config_maps::{self, Entries};
 use super::differences;
-use crate::api::{CertificateSource, NewTemplates, OverlayNode};
-use crate::build::{self, names};
-use crate::manifest::{self, Loaded, ManifestError, Stamp};
 
 /// What runs without a file.
 const DEFAULT_MESH: &str = r#"

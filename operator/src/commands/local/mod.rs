@@ -1,8 +1,8 @@
 //! `overlay-operator local`: runs the daemons of `OverlayNode` manifests as child processes on this
 //! machine.
 //!
-//! It validates manifests with [`crate::manifest`], and builds the daemons' configuration with
-//! [`crate::build`], as in a cluster. Nothing starts before all manifests are valid, and nothing is left
+//! It validates manifests with [`overlay_api::manifest`], and builds the daemons' configuration with
+//! [`overlay_api::build`], as in a cluster. Nothing starts before all manifests are valid, and nothing is left
 //! when it returns.
 //!
 //! `inputs` loads the manifests, `setup` gives their programs ports and files, and `supervisor` runs these.
@@ -42,20 +42,19 @@ mod wait;
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
+pub use args::Args;
+pub use output::OutputFormat;
+use overlay_api::resource::OverlayNode;
 use overlay_service::stderr::{self, Escaped, print_line};
 use overlay_service::stdout::write_text;
+pub use token_root::{TokenRootError, token_root};
+pub(crate) use wait::Wait;
 
 use self::events::Event;
 use self::inputs::Inputs;
 use self::output::{Logs, Output};
 use self::setup::{Setup, SetupError};
 use self::supervisor::{StopCondition, StopSignals, Supervisor};
-use crate::api::OverlayNode;
-
-pub use args::Args;
-pub use output::OutputFormat;
-pub use token_root::{TokenRootError, token_root};
-pub(crate) use wait::Wait;
 
 /// The run cannot start.
 #[derive(Debug, thiserror::Error)]

@@ -6,15 +6,15 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use overlay_api::build::{self, InvalidApplications, Layout, SOCKET_TOKEN, SidecarUser, names};
+use overlay_api::resource::{FileMount, OverlayNode, Permissions};
+use overlay_api::trust::Client;
 use overlay_protocol::config::{Application, PeersConfig};
 use overlay_protocol::identity::{SpiffeId, TenantId};
 use serde::Deserialize;
 
 use super::growth::Growth;
 use super::runtime_dir::daemon_dir;
-use crate::api::{FileMount, OverlayNode, Permissions};
-use crate::build::{self, InvalidApplications, Layout, SOCKET_TOKEN, SidecarUser, names};
-use crate::trust::Client;
 
 /// The longest path of a Unix socket in bytes. See unix(7).
 const MAX_SOCKET_PATH: usize = 107;

@@ -4,14 +4,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use hyper::StatusCode;
+use overlay_api::daemon_admin::admin_client::get;
+use overlay_api::daemon_admin::daemon_metrics::DaemonMetrics;
 use serde::Deserialize;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::lifecycle::{FailedCondition, Gauges, ProbeResult};
 use super::plan::FileHashes;
-use crate::daemon_admin::admin_client::get;
-use crate::daemon_admin::daemon_metrics::DaemonMetrics;
 
 /// Time between two probes while a daemon is not ready.
 const STARTING_INTERVAL: Duration = Duration::from_millis(200);

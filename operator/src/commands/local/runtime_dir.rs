@@ -20,12 +20,11 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use overlay_api::build::{LOCAL_STORAGE, names};
+use overlay_api::resource::OverlayNode;
 use overlay_service::stderr::print_line;
 use rustix::fs::{FlockOperation, flock, statfs};
 use rustix::io::Errno;
-
-use crate::api::OverlayNode;
-use crate::build::{LOCAL_STORAGE, names};
 
 /// `f_type` of tmpfs and ramfs. See statfs(2).
 const MEMORY_BACKED: [u64; 2] = [0x0102_1994, 0x8584_58f6];

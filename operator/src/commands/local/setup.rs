@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use std::{fs, io};
 
 use jsonwebtoken::dangerous::insecure_decode_claims;
+use overlay_api::resource::OverlayNode;
 use overlay_protocol::grant::VersionedClaims;
 use rustix::process::{Resource, getrlimit};
 
@@ -20,7 +21,6 @@ use super::plan::{self, PlanError, Sidecar};
 use super::ports::Ports;
 use super::program::Program;
 use super::runtime_dir::{self, RuntimeDir, RuntimeDirError};
-use crate::api::OverlayNode;
 
 /// How many files this process has open for each program: two pipes, a handle and a probe.
 const FILES_PER_PROGRAM: usize = 4;

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
+use overlay_api::resource::Permissions;
 use overlay_protocol::identity::TopicFilter;
 
 use super::events::{ReadyDaemon, ReadySidecar};
 use super::members::Member;
 use super::plan::{Daemon, Sidecar};
 use super::table::{self, Row};
-use crate::api::Permissions;
 
 pub(super) fn addresses(members: &[Member]) -> (Vec<ReadyDaemon<'_>>, Vec<ReadySidecar<'_>>) {
     let daemons = members.iter().filter_map(|member| member.program.daemon()).map(ready_daemon);

@@ -3,12 +3,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use overlay_api::build::{SOCKET_TOKEN, names};
+use overlay_api::resource::OverlayNode;
+use overlay_api::trust::{TokenRoot, TrustError, Zeroizing};
 use overlay_protocol::identity::SpiffeId;
 
 use super::runtime_dir;
-use crate::api::OverlayNode;
-use crate::build::{SOCKET_TOKEN, names};
-use crate::trust::{TokenRoot, TrustError, Zeroizing};
 
 /// The token root of a run on this machine cannot be used.
 #[derive(Debug, thiserror::Error)]

@@ -10,6 +10,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::future::select_all;
+use overlay_api::build::{self, names};
+use overlay_api::resource::OverlayNode;
 use overlay_client::{Client, ObjectName, Topic, TopicFilter, Value, ValueError, Values};
 use overlay_files::source::{Snapshot, SyncError};
 use overlay_files::status::{FollowerState, Goal, KeyStatus, Survey, Verdict};
@@ -20,8 +22,6 @@ use super::config_maps::Entries;
 use super::file_jobs::FOLLOWER_NAME;
 use super::inputs::{Inputs, Invalid, label};
 use super::runtime_dir::{self, RuntimeDirError};
-use crate::api::OverlayNode;
-use crate::build::{self, names};
 
 /// The pause between two listings of the mesh's keys.
 const PAUSE: Duration = Duration::from_millis(200);

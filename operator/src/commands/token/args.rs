@@ -4,11 +4,10 @@ use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use overlay_api::build::names;
+use overlay_api::k8s::cluster::ClusterArgs;
+use overlay_api::resource;
 use overlay_protocol::identity::{SpiffeId, TenantId, TopicFilter};
-
-use crate::api;
-use crate::build::names;
-use crate::k8s::cluster::ClusterArgs;
 
 /// The longest lifetime of a token.
 const MAX_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -107,7 +106,7 @@ pub struct CreateArgs {
     pub subscribe: Vec<TopicFilter>,
     /// What the holder may do with objects (stored blobs). The action put also allows removing them
     #[arg(long, value_enum, value_delimiter = ',', value_name = "ACTION,…")]
-    pub objects: Vec<api::ObjectAction>,
+    pub objects: Vec<resource::ObjectAction>,
     /// Keys of values that the holder may read and watch: exact, or a prefix followed by *. At most 64
     #[arg(long, value_delimiter = ',', value_name = "KEY,…")]
     pub read: Vec<TopicFilter>,

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 use std::{fmt, io};
 
-use crate::build::names;
+use overlay_api::build::names;
+use overlay_api::trust::TrustError;
+
 use crate::commands::local::TokenRootError;
-use crate::trust::TrustError;
 
 /// The token cannot be created. The message names the option and the fix.
 #[derive(Debug, thiserror::Error)]

@@ -6,10 +6,10 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use jsonwebtoken::jwk::JwkSet;
+use overlay_api::trust::{TokenRoot, Zeroizing};
 
 use super::args::KeysArgs;
 use super::error::TokenError;
-use crate::trust::{TokenRoot, Zeroizing};
 
 /// Creates the key that `args` asks for. Returns the public keys of all as a JSON Web Key Set.
 pub(super) fn key_set(args: &KeysArgs) -> Result<String, TokenError> {
@@ -29,7 +29,7 @@ fn public_keys(root: &TokenRoot) -> Result<Vec<jsonwebtoken::jwk::Jwk>, TokenErr
         .map_err(|error| TokenError::Trust(unreadable(error)))
 }
 
-fn unreadable(error: serde_json::Error) -> crate::trust::TrustError {
+fn unreadable(error: serde_json::Error) -> overlay_api::trust::TrustError {
     jsonwebtoken::errors::Error::from(error).into()
 }
 

@@ -12,8 +12,16 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+pub use args::{Args, CreateArgs};
+pub use error::TokenError;
 use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
+use overlay_api::build::{TOKEN_ROOT_KEY, names};
+use overlay_api::k8s::client_error::describe;
+use overlay_api::k8s::cluster::ClusterArgs;
+use overlay_api::manifest::{self, Manifest};
+use overlay_api::resource::OverlayNode;
+use overlay_api::trust::{TokenRoot, Zeroizing};
 use overlay_protocol::frame::MAX_TOKEN_BYTES;
 use overlay_protocol::grant::{Claims, LOCAL_SUBJECT, MAX_CLAIM_ENTRIES};
 use overlay_protocol::identity::SpiffeId;
@@ -21,16 +29,7 @@ use overlay_service::stderr::print_line;
 use overlay_service::stdout::write_text;
 
 use self::error::option;
-use crate::api::OverlayNode;
-use crate::build::{TOKEN_ROOT_KEY, names};
 use crate::commands::local;
-use crate::k8s::client_error::describe;
-use crate::k8s::cluster::ClusterArgs;
-use crate::manifest::{self, Manifest};
-use crate::trust::{TokenRoot, Zeroizing};
-
-pub use args::{Args, CreateArgs};
-pub use error::TokenError;
 
 /// Runs the command to its end. Prints errors to standard error.
 pub async fn run(args: Args) -> ExitCode {
@@ -181,7 +180,7 @@ fn sign(
         tenants: args.tenant.clone(),
         publish: args.publish.clone(),
         subscribe: args.subscribe.clone(),
-        objects: crate::api::ObjectAction::rights(&args.objects),
+        objects: overlay_api::resource::ObjectAction::rights(&args.objects),
         values: overlay_protocol::grant::ValueRights { read: args.read.clone(), write: args.write.clone() },
         admin: args.admin,
         nbf: seconds(now),
@@ -203,7 +202,8 @@ fn sign(
 async fn cluster_token_root(cluster: &ClusterArgs, namespace: &str) -> Result<TokenRoot, TokenError> {
     let wrong = |message: String| TokenError::Cluster { namespace: namespace.to_owned(), message };
     let client = cluster.client().await.map_err(|error| wrong(format!("cannot connect to a cluster: {error}")))?;
-    let secret = crate::k8s::read::get(&Api::<Secret>::namespaced(client, namespace), names::TOKEN_ROOT_SECRET).await;
+    let secret =
+        overlay_api::k8s::read::get(&Api::<Secret>::namespaced(client, namespace), names::TOKEN_ROOT_SECRET).await;
     let secret = secret.map_err(|error| wrong(format!("cannot be read: {}", describe(&error))))?;
     let secret =
         secret.ok_or_else(|| wrong("does not exist: is the operator installed in this namespace?".to_owned()))?;

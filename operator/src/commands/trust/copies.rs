@@ -6,12 +6,11 @@
 use std::time::Duration;
 
 use kube::api::{Api, ListParams};
+use overlay_api::build::{CopiedSecrets, names};
+use overlay_api::k8s::client_error::describe;
+use overlay_api::key_secrets::KeyKind;
+use overlay_api::resource::{OverlayNode, TrustStatus};
 use tokio::time::{Instant, sleep};
-
-use crate::api::{OverlayNode, TrustStatus};
-use crate::build::{CopiedSecrets, names};
-use crate::k8s::client_error::describe;
-use crate::key_secrets::KeyKind;
 
 /// How long a command waits for the operator, which alone knows the deadline.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -11,15 +11,15 @@ use std::time::SystemTime;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, PostParams};
 use kube::{Client, ResourceExt};
+use overlay_api::build::{TLS_CERTIFICATE, names};
+use overlay_api::k8s::client_error::{self, ConnectError};
+use overlay_api::k8s::cluster::ClusterArgs;
+use overlay_api::key_secrets::{KeyKind, TRUST_ONLY, TRUST_ONLY_SOON, TrustState, text};
+use overlay_api::trust::{Ca, TrustError};
 use overlay_service::stderr::print_line;
 use overlay_service::stdout::write_text;
 
 use self::copies::{Change, Goal};
-use crate::build::{TLS_CERTIFICATE, names};
-use crate::k8s::client_error::{self, ConnectError};
-use crate::k8s::cluster::ClusterArgs;
-use crate::key_secrets::{KeyKind, TRUST_ONLY, TRUST_ONLY_SOON, TrustState, text};
-use crate::trust::{Ca, TrustError};
 
 const ONCE_REPLACED: &str = "once it has replaced the daemons that have pod certificates of an old one";
 const BACK_UP: &str = "Save it: see charts/overlay-operator/docs/keys.md#back-up-and-restore";
@@ -178,6 +178,6 @@ async fn handle_keys(args: &Args, client: &Client, goals: &mut Vec<Goal>) -> Res
 }
 
 async fn read(api: &Api<Secret>, name: &'static str) -> Result<Secret, RotateError> {
-    let found = crate::k8s::read::get(api, name).await;
+    let found = overlay_api::k8s::read::get(api, name).await;
     found.map_err(|error| RotateError::Request(name, error))?.ok_or(RotateError::Missing(name))
 }

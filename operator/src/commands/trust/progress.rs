@@ -5,11 +5,11 @@
 
 use kube::api::{Api, ApiResource, DynamicObject, ListParams};
 use kube::{Client, ResourceExt};
+use overlay_api::key_secrets::{DesiredKey, KeyKind, TrustState};
+use overlay_api::resource::{KeyStatus, OverlayNode, RotationPhase, TrustStatus};
 use serde::Deserialize;
 
 use super::ONCE_REPLACED;
-use crate::api::{KeyStatus, OverlayNode, RotationPhase, TrustStatus};
-use crate::key_secrets::{DesiredKey, KeyKind, TrustState};
 
 /// The keys that a mesh has.
 pub(super) struct MeshKeys {

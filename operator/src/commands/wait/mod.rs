@@ -21,6 +21,12 @@ use k8s_openapi::jiff::Timestamp;
 use kube::api::ListParams;
 use kube::core::DeserializeGuard;
 use kube::{Api, ResourceExt};
+use overlay_api::k8s::client_error::{ConnectError, describe};
+use overlay_api::k8s::cluster::ClusterArgs;
+use overlay_api::k8s::config_map;
+use overlay_api::k8s::namespace;
+use overlay_api::k8s::read;
+use overlay_api::resource::{OverlayNode, mistyped};
 use overlay_service::stderr::print_line;
 use overlay_service::stdout::write_text;
 use overlay_service::terminal::escape;
@@ -29,12 +35,6 @@ use tokio::time::{Instant, sleep, timeout};
 use self::leader::Leader;
 use self::pods::RunningPods;
 use self::verdict::{Goal, Verdict};
-use crate::api::{OverlayNode, mistyped};
-use crate::k8s::client_error::{ConnectError, describe};
-use crate::k8s::cluster::ClusterArgs;
-use crate::k8s::config_map;
-use crate::k8s::namespace;
-use crate::k8s::read;
 
 /// The pause between two polls, before and after [`FAST_POLL_TIME`].
 const SHORT_PAUSE: Duration = Duration::from_millis(200);

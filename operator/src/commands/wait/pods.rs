@@ -9,10 +9,9 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::ListParams;
 use kube::core::PartialObjectMeta;
-
-use crate::api::{FileStatus, OverlayNode};
-use crate::build::{labels, names};
-use crate::k8s::paging::Pages;
+use overlay_api::build::{labels, names};
+use overlay_api::k8s::paging::Pages;
+use overlay_api::resource::{FileStatus, OverlayNode};
 
 const PODS_PER_PAGE: u32 = 500;
 

@@ -11,13 +11,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use overlay_protocol::identity::TopicFilter;
-
-use crate::api::{
+use overlay_api::build::{self, InvalidFile, names};
+use overlay_api::resource::{
     ConfigMapState, ConfigMapStatus, FileEntry, FileState, FileStatus, OverlayNode, OverlayNodeStatus, RolloutState,
     RolloutStatus, ways_on,
 };
-use crate::build::{self, InvalidFile, names};
+use overlay_protocol::identity::TopicFilter;
 
 /// A canary may need six minutes to fail, which is more than the default timeout. This margin covers the difference.
 const ROLLOUT_MARGIN_SECONDS: u64 = 120;

@@ -4,7 +4,7 @@ use kube::core::ObjectMeta;
 use overlay_protocol::identity::TenantId;
 
 use super::*;
-use crate::api::{Duration, Gossip, OverlayNodeSpec, PeerTransport, Quic, StaticPeer, Tor};
+use crate::resource::{Duration, Gossip, OverlayNodeSpec, PeerTransport, Quic, StaticPeer, Tor};
 
 fn node(edit: impl FnOnce(&mut OverlayNodeSpec)) -> OverlayNode {
     let mut spec = OverlayNodeSpec::default();

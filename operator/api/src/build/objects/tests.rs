@@ -4,10 +4,10 @@ use overlay_protocol::identity::{SpiffeId, TenantId};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::api::{
+use crate::build::{Layout, daemon_config, image, peers_configs, pull_policy, tls_source_of};
+use crate::resource::{
     Duration, Image, KeyExchange, LogLevel, OverlayNodeSpec, PodMetadata, PullPolicy, Resources, SecretName,
 };
-use crate::build::{Layout, daemon_config, image, peers_configs, pull_policy, tls_source_of};
 
 const ID: &str = "spiffe://overlay.local/ns/a/overlaynode/mesh";
 
@@ -338,7 +338,7 @@ fn pods_get_the_labels_and_annotations_of_the_spec() {
     let set = stateful_set(&node(|spec| spec.pod_metadata = Some(metadata)));
     let metadata = &set["spec"]["template"]["metadata"];
     assert_eq!((&metadata["labels"]["team"], &metadata["annotations"]["team"]), (&json!("a"), &json!("b")));
-    let crd = crate::api::crd_json().unwrap().to_string();
+    let crd = crate::resource::crd_json().unwrap().to_string();
     for (key, _) in ["labels", "annotations"].iter().flat_map(|part| metadata[part].as_object().unwrap()) {
         let is_reserved = key.starts_with("overlay.rustyonions.io/") || crd.contains(&format!("'{key}'"));
         assert_eq!(is_reserved, key != "team", "{key}");
@@ -427,7 +427,7 @@ fn the_largest_mesh_with_the_longest_names_fits() {
     let mut node = node(|spec| {
         spec.replicas = overlay_protocol::topology::MAX_MEMBERS.cast_signed();
         spec.gossip.fanout = 16;
-        spec.peers.transport = crate::api::PeerTransport::Quic;
+        spec.peers.transport = crate::resource::PeerTransport::Quic;
         spec.transports.quic.port = u16::MAX;
     });
     node.metadata.name = Some("m".repeat(48));

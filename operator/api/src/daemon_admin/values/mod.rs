@@ -8,5 +8,5 @@
 mod report;
 mod trouble;
 
-pub(crate) use report::{ValueReport, restored_keys};
-pub(crate) use trouble::{CONDITION, Trouble, troubles};
+pub use report::{ValueReport, restored_keys};
+pub use trouble::{CONDITION, Trouble, troubles};

@@ -7,12 +7,12 @@
 use k8s_openapi::jiff::Timestamp;
 use overlay_protocol::values::ValueStats;
 
-use crate::api::{ConfigMapState, ConfigMapStatus, OverlayNode};
 use crate::daemon_admin::daemon_metrics::DaemonMetrics;
+use crate::resource::{ConfigMapState, ConfigMapStatus, OverlayNode};
 
 /// What a daemon says about its values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ValueReport {
+pub struct ValueReport {
     // Counts of keys.
     /// Keys that have a value.
     pub values: u64,
@@ -28,7 +28,9 @@ pub(crate) struct ValueReport {
     pub bytes: u64,
     /// The part of `bytes` that evictable tombstones take.
     pub tombstone_bytes: u64,
+    /// The most keys that the daemon keeps.
     pub max_keys: u64,
+    /// The limit of `bytes`.
     pub max_bytes: u64,
 
     // Health.
@@ -50,7 +52,7 @@ pub(crate) struct ValueReport {
 
 /// The number of single keys that the operator writes from ConfigMaps. Daemons count these keys as having no source,
 /// since they can't tell whether the ConfigMap still exists.
-pub(crate) fn restored_keys(node: &OverlayNode) -> u64 {
+pub fn restored_keys(node: &OverlayNode) -> u64 {
     let config_maps = node.status.iter().flat_map(|status| &status.config_maps);
     let sources: Vec<_> = node.spec.values.iter().flat_map(|values| values.source_prefixes()).collect();
     // The field `target` is the key or prefix to which a ConfigMap is written, and not a follower's target.
@@ -65,7 +67,7 @@ fn is_in_mesh(config_map: &ConfigMapStatus) -> bool {
 
 impl ValueReport {
     /// None if a metric is missing. Taking it for 0 could hide the only copy of a value.
-    pub(crate) fn parse(metrics: DaemonMetrics<'_>) -> Option<Self> {
+    pub fn parse(metrics: DaemonMetrics<'_>) -> Option<Self> {
         Some(Self {
             values: metrics.value("overlay_values")?,
             without_source: metrics.value("overlay_values_without_source")?,
@@ -86,27 +88,27 @@ impl ValueReport {
     }
 
     /// Whether the daemon has values that no source brings back.
-    pub(crate) fn has_values_without_source(&self) -> bool {
+    pub fn has_values_without_source(&self) -> bool {
         self.without_source > self.targets
     }
 
     /// The same report, in which `restored` more keys have a source. See [`restored_keys`].
-    pub(crate) fn with_restored_keys(self, restored: u64) -> Self {
+    pub fn with_restored_keys(self, restored: u64) -> Self {
         Self { without_source: self.without_source.saturating_sub(restored), ..self }
     }
 
     /// Keys with a value or a tombstone.
-    pub(crate) fn entries(&self) -> u64 {
+    pub fn entries(&self) -> u64 {
         self.values.saturating_add(self.tombstones)
     }
 
     /// Whether the daemon has got the values of its peers since it started.
-    pub(crate) fn has_loaded(&self) -> bool {
+    pub fn has_loaded(&self) -> bool {
         self.remembers_since > 0
     }
 
     /// Whether the daemon has all values of the mesh, as far as it can tell.
-    pub(crate) fn is_complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.has_loaded() && self.is_current && !self.has_dropped
     }
 
@@ -140,7 +142,7 @@ impl ValueReport {
 #[cfg(test)]
 impl ValueReport {
     /// A daemon that has ten values without a source, and no trouble.
-    pub(crate) fn healthy() -> Self {
+    pub(super) fn healthy() -> Self {
         Self {
             values: 10,
             without_source: 10,

@@ -3,16 +3,16 @@
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::report::ValueReport;
-use crate::api::{Finding, FindingKind, OverlayNode, OverlayNodeStatus};
+use crate::resource::{Finding, FindingKind, OverlayNode, OverlayNodeStatus};
 
 /// The type of the condition that reports troubles.
-pub(crate) const CONDITION: &str = "ValuesReady";
+pub const CONDITION: &str = "ValuesReady";
 /// How long a loss is reported. Nothing shows whether the values were set again.
 const LOSS_REPORTED_FOR: SignedDuration = SignedDuration::from_hours(24);
 
 /// One thing that is wrong. Its text has no counts, so it stays the same while the trouble lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Trouble {
+pub enum Trouble {
     /// Writes are refused for lack of capacity.
     Full,
     /// A daemon refuses writes because of its clock.
@@ -28,7 +28,7 @@ pub(crate) enum Trouble {
 }
 
 /// The troubles that the `reports` of the daemons of `node` show, and the loss at `lost_at` if that is recent.
-pub(crate) fn troubles(
+pub fn troubles(
     node: &OverlayNode,
     reports: &[ValueReport],
     lost_at: Option<Timestamp>,
@@ -49,18 +49,20 @@ pub(crate) fn troubles(
 }
 
 impl Trouble {
-    pub(crate) fn finding(self) -> Finding {
+    /// The item of `status.findings`.
+    pub fn finding(self) -> Finding {
         Finding { kind: self.kind(), problem: self.effect(), remedy: Some(self.remedy().to_owned()) }
     }
 
     /// Whether `status` has this trouble among its findings. A loss at another time is another trouble.
-    pub(crate) fn is_in(self, status: &OverlayNodeStatus) -> bool {
+    pub fn is_in(self, status: &OverlayNodeStatus) -> bool {
         let lost_at = status.values.as_ref().and_then(|values| values.lost_at.as_ref());
         let is_other_loss = matches!(self, Self::Lost(at) if lost_at.is_none_or(|stored| stored.0 != at));
         status.finding(self.kind()).is_some() && !is_other_loss
     }
 
-    pub(crate) fn kind(self) -> FindingKind {
+    /// The kind of its finding.
+    pub fn kind(self) -> FindingKind {
         match self {
             Self::Full => FindingKind::ValuesFull,
             Self::WrongClock => FindingKind::WrongClock,

@@ -10,9 +10,9 @@
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
+use overlay_api::k8s::pods::{condition, is_ready, is_true};
 
 use super::vitals::transition_time;
-use crate::k8s::pods::{condition, is_ready, is_true};
 
 /// The kubelet sets a pod's start time and its first conditions together, and both are rounded to seconds.
 /// So two times that differ by no more than this may be the same moment.

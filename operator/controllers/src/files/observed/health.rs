@@ -9,7 +9,7 @@
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::vitals::{Crash, Vitals};
-use crate::controllers::files::timing::{ATTRIBUTION_WINDOW, MIN_RECOVERY};
+use crate::files::timing::{ATTRIBUTION_WINDOW, MIN_RECOVERY};
 
 /// The health of a program since a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

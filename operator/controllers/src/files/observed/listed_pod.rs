@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
+use overlay_api::build::labels;
+use overlay_api::k8s::pods;
+use overlay_api::volume_use::{Safeguards, VolumeUse, overridden_isolation};
 use overlay_client::TopicFilter;
 
 use super::availability::Availability;
 use super::revision::Revision;
 use super::vitals::{Vitals, follower_was_oom_killed};
-use crate::build::labels;
-use crate::controllers::files::plan::{Plan, PlannedApplication};
-use crate::k8s::pods;
-use crate::volume_use::{Safeguards, VolumeUse, overridden_isolation};
+use crate::files::plan::{Plan, PlannedApplication};
 
 /// The pods that are starting, running or have failed, by their names.
 pub(crate) type Pods = BTreeMap<String, ListedPod>;

@@ -10,14 +10,14 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, ResourceExt};
+use overlay_api::build::labels;
+use overlay_api::k8s::paging::Pages;
+use overlay_api::k8s::pods::is_terminating;
 use tokio::sync::watch;
 
 use super::listed_pod::{ListedPod, Pods};
 use super::state::Observed;
-use crate::build::labels;
-use crate::controllers::files::plan::{Plan, PlannedApplication};
-use crate::k8s::paging::Pages;
-use crate::k8s::pods::is_terminating;
+use crate::files::plan::{Plan, PlannedApplication};
 use crate::k8s::retry;
 use crate::log_target;
 

@@ -12,8 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
-
-use crate::k8s::owners;
+use overlay_api::k8s::owners;
 
 /// The labels that identify the template of a pod. Deployments set the first, StatefulSets and DaemonSets the second.
 const TEMPLATE_LABELS: [&str; 2] = ["pod-template-hash", "controller-revision-hash"];

@@ -6,9 +6,8 @@
 
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod, PodCondition, Probe};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-
-use crate::build::names;
-use crate::k8s::pods::condition;
+use overlay_api::build::names;
+use overlay_api::k8s::pods::condition;
 
 /// The state of a pod's own containers. This leaves out readiness gates, the sidecar and the follower.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

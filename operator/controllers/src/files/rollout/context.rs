@@ -3,13 +3,13 @@
 //! Each ConfigMap that is written to a single key has a context, even if the spec has no `rollout` for it. The user may
 //! have turned `rollout` off while pods still mount the stable copy, which must then follow the user's ConfigMap.
 
+use overlay_api::resource::Rollout;
 use overlay_client::{TopicFilter, Values};
 use tokio::sync::watch;
 
-use crate::api::Rollout;
-use crate::controllers::files::observed::Observed;
-use crate::controllers::files::plan::{Plan, PlannedConfigMap};
-use crate::controllers::files::sync::config_maps::ConfigMaps;
+use crate::files::observed::Observed;
+use crate::files::plan::{Plan, PlannedConfigMap};
+use crate::files::sync::config_maps::ConfigMaps;
 
 /// What the rollout of one ConfigMap borrows from its bridge.
 pub(crate) struct RolloutContext<'a> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::jiff::Timestamp;
+use overlay_api::resource::Rollout;
 use overlay_files::rollout::{Decision, Facts, Judge, Outcome, Request, State};
 use tokio::time::Instant;
 
@@ -10,8 +11,7 @@ use super::context::RolloutContext;
 use super::desired::{Desired, request};
 use super::error::RolloutError;
 use super::{evidence, hanging, latest_reports, partners};
-use crate::api::Rollout;
-use crate::controllers::files::observed::{Pods, pods};
+use crate::files::observed::{Pods, pods};
 
 /// The judge of one rollout, and its clock.
 ///

@@ -11,13 +11,13 @@ use std::collections::BTreeMap;
 
 use hyper::body::Bytes;
 use kube::ResourceExt;
+use overlay_api::k8s::config_map;
+use overlay_api::resource::{RETRY_ROLLOUT, SKIP_ROLLOUT, requested};
 use overlay_client::ObjectName;
 use overlay_files::rollout::Request;
 
 use super::context::RolloutContext;
 use super::error::RolloutError;
-use crate::api::{RETRY_ROLLOUT, SKIP_ROLLOUT, requested};
-use crate::k8s::config_map;
 
 /// The data of a ConfigMap, by file name.
 pub(super) type Files = BTreeMap<String, Bytes>;

@@ -13,6 +13,7 @@
 use std::convert::Infallible;
 use std::future::pending;
 
+use overlay_api::resource::RolloutStatus;
 use overlay_files::rollout::State;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -25,14 +26,11 @@ use super::known_versions::KnownVersions;
 use super::owned::{NewFiles, OwnedConfigMap};
 use super::recovery::Recovery;
 use super::template_list::TemplateListWriter;
-use crate::api::RolloutStatus;
-use crate::controllers::files::observed::{Observed, ObservedRollout};
-use crate::controllers::files::sync::source::MISSING;
-use crate::controllers::files::sync::watches::ConfigMapChanges;
-use crate::controllers::files::timing::{
-    DECISION_INTERVAL, FAILURE_PAUSE, IDLE_INTERVAL, REREAD_INTERVAL, TOLERATED_FAILURES,
-};
-use crate::controllers::problem::quote;
+use crate::files::observed::{Observed, ObservedRollout};
+use crate::files::sync::source::MISSING;
+use crate::files::sync::watches::ConfigMapChanges;
+use crate::files::timing::{DECISION_INTERVAL, FAILURE_PAUSE, IDLE_INTERVAL, REREAD_INTERVAL, TOLERATED_FAILURES};
+use crate::problem::quote;
 
 /// Why the director reads the ConfigMaps. After `Timer`, it may skip the template list.
 #[derive(Clone, Copy, PartialEq, Eq)]

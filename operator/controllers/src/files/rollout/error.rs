@@ -5,14 +5,14 @@
 
 use std::fmt;
 
+use overlay_api::k8s::client_error::describe;
+use overlay_api::resource::SKIP_ROLLOUT;
 use overlay_client::{ObjectName, ValueError};
 use overlay_files::rollout::LaterFormat;
 use overlay_files::short_name;
 use overlay_files::source::SyncError;
 
-use crate::api::SKIP_ROLLOUT;
-use crate::controllers::files::sync::source::MISSING;
-use crate::k8s::client_error::describe;
+use crate::files::sync::source::MISSING;
 
 /// Which of the operator's two ConfigMaps for a rollout is meant.
 #[derive(Clone, Copy, Debug)]

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
+use overlay_api::build::names;
 use overlay_client::ObjectName;
 use overlay_files::follower_name;
 use overlay_files::rollout::{Phase, Pod, PodReport, Template};
 use overlay_files::status::{FollowerState, FollowerStatus};
 use overlay_files::target::FollowerId;
 
-use crate::build::names;
-use crate::controllers::files::observed::revision::superseded;
-use crate::controllers::files::observed::{ListedPod, Pods, reports_by_name};
-use crate::controllers::files::plan::{Plan, PlannedApplication, PlannedConfigMap};
+use crate::files::observed::revision::superseded;
+use crate::files::observed::{ListedPod, Pods, reports_by_name};
+use crate::files::plan::{Plan, PlannedApplication, PlannedConfigMap};
 
 /// The inputs from which the facts about pods are computed.
 pub(super) struct RolloutEvidence<'a> {

@@ -10,10 +10,10 @@ use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::jiff::Timestamp;
 use kube::Api;
 use kube::api::ListParams;
+use overlay_api::k8s::paging::Pages;
 
-use crate::controllers::files::observed::Pods;
-use crate::controllers::files::observed::vitals::is_own;
-use crate::k8s::paging::Pages;
+use crate::files::observed::Pods;
+use crate::files::observed::vitals::is_own;
 
 const EVENTS_PER_PAGE: u32 = 200;
 

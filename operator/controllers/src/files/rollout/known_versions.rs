@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use futures::FutureExt;
+use overlay_api::resource::{RolloutState, RolloutStatus};
 use overlay_client::{ObjectName, TopicFilter};
 use overlay_files::follower_name;
 use overlay_files::rollout::State;
@@ -15,9 +16,8 @@ use overlay_files::status::SelectionReport;
 use tokio::time::timeout;
 
 use super::context::RolloutContext;
-use crate::api::{RolloutState, RolloutStatus};
-use crate::controllers::files::observed::{Observed, reports_by_name};
-use crate::controllers::files::timing::REPORT_TIMEOUT;
+use crate::files::observed::{Observed, reports_by_name};
+use crate::files::timing::REPORT_TIMEOUT;
 
 /// Whether the rollout is known to have had a stable copy. This decides which pods are asked, and when the timeout for
 /// their reports starts.

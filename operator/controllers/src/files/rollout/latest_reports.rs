@@ -9,8 +9,8 @@
 use overlay_client::TopicFilter;
 use overlay_files::status::FollowerStatus;
 
-use crate::controllers::files::observed::Observed;
-use crate::controllers::files::plan::Plan;
+use crate::files::observed::Observed;
+use crate::files::plan::Plan;
 
 /// Why there are no reports about the latest version.
 #[derive(Debug, thiserror::Error)]

@@ -14,6 +14,9 @@ use std::collections::BTreeMap;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;
+use overlay_api::build::labels;
+use overlay_api::k8s::config_map;
+use overlay_api::resource::{API_VERSION, KIND};
 use overlay_client::ObjectName;
 use overlay_files::rollout::State;
 use serde_json::{Value, json};
@@ -21,11 +24,8 @@ use serde_json::{Value, json};
 use super::context::RolloutContext;
 use super::desired::{Desired, Files, read_files};
 use super::error::{Purpose, RolloutError};
-use crate::api::{API_VERSION, KIND};
-use crate::build::labels;
-use crate::controllers::files::sync::quota::Permit;
-use crate::controllers::files::sync::stable_copy::{STATE, state_of};
-use crate::k8s::config_map;
+use crate::files::sync::quota::Permit;
+use crate::files::sync::stable_copy::{STATE, state_of};
 use crate::log_target;
 
 /// The annotation that names the user's ConfigMap, for people who come across the operator's ConfigMap.

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use overlay_client::TopicFilter;
 use overlay_files::rollout::OtherRollout;
 
-use crate::controllers::files::observed::{ListedPod, Observed};
-use crate::controllers::files::plan::{Plan, PlannedConfigMap};
+use crate::files::observed::{ListedPod, Observed};
+use crate::files::plan::{Plan, PlannedConfigMap};
 
 /// Describes all rollouts of the mesh except that of `key`, and marks its partners.
 ///

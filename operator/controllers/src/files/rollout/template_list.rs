@@ -5,14 +5,14 @@
 //! Without a list, new pods start with the stable version. That is no reason to keep changes from the running pods. So
 //! a failed write is only a warning, and does not stop the rollout.
 
+use overlay_api::k8s::config_map;
 use overlay_files::target::TemplateList;
 
 use super::context::RolloutContext;
 use super::desired::{Desired, Files};
 use super::error::{Purpose, RolloutError};
 use super::owned::{NewFiles, OwnedConfigMap};
-use crate::controllers::problem::quote;
-use crate::k8s::config_map;
+use crate::problem::quote;
 
 /// Keeps the ConfigMap with the list up to date. Call [`Self::read`] first, and again to retry after a failure.
 pub(super) struct TemplateListWriter {

@@ -6,9 +6,11 @@
 //! A ConfigMap's `trial()` is None if another failure, such as a failed write, has replaced the rollout's message in
 //! the ConfigMap's status.
 
+use overlay_api::reason::Reason;
+use overlay_api::resource::{ConfigMapState, FileState, RolloutState, ways_on};
+
 use super::summary::FilesStatus;
-use crate::api::{ConfigMapState, FileState, RolloutState, ways_on};
-use crate::controllers::problem::{Problem, Reason};
+use crate::problem::Problem;
 
 impl FilesStatus {
     /// The worst reason why the condition is false. None if it is true.

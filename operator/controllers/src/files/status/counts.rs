@@ -13,11 +13,11 @@
 
 use std::cmp::Reverse;
 
+use overlay_api::resource::{FileState, FileStatus};
 use overlay_client::TopicFilter;
 
 use super::objection::PodFileState;
 use super::pod_state::CountedPod;
-use crate::api::{FileState, FileStatus};
 
 /// The most pods that the status names for one key.
 const MAX_NAMED_PODS: usize = 3;

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::{Finding, FindingKind};
-use crate::controllers::files::observed::Observed;
-use crate::controllers::files::plan::Plan;
-use crate::short_list::short_list;
+use overlay_api::resource::{Finding, FindingKind};
+use overlay_api::short_list::short_list;
+
+use crate::files::observed::Observed;
+use crate::files::plan::Plan;
 
 /// The size of the status is limited. Further causes appear when these are dealt with.
 const MAX_CAUSES: usize = 8;

@@ -5,9 +5,9 @@
 //! repeats no event.
 
 use kube::runtime::events::EventType;
+use overlay_api::resource::{ConfigMapState, ConfigMapStatus, FileState, RolloutState, ways_on};
 
 use super::summary::FilesStatus;
-use crate::api::{ConfigMapState, ConfigMapStatus, FileState, RolloutState, ways_on};
 
 /// An event to publish on the OverlayNode.
 #[derive(Debug, PartialEq, Eq)]

@@ -6,6 +6,7 @@
 //! listed. A doubt keeps the key pending, and becomes its message.
 
 use k8s_openapi::jiff::Timestamp;
+use overlay_api::resource::{FileChange, FileFailure, FileState, FileStatus};
 use overlay_client::TopicFilter;
 
 use super::counts::add_up;
@@ -14,9 +15,8 @@ use super::key_value::{KeyValue, key_value};
 use super::objection::PodFileState;
 use super::pod_state::{CountedPod, Evidence};
 use super::warnings::warnings;
-use crate::api::{FileChange, FileFailure, FileState, FileStatus};
-use crate::controllers::files::observed::Observed;
-use crate::controllers::files::plan::Plan;
+use crate::files::observed::Observed;
+use crate::files::plan::Plan;
 
 /// `b3:` and 16 digits, which tell the versions of a key apart.
 const SHORT_HASH_BYTES: usize = 19;

@@ -10,11 +10,11 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
+use overlay_api::resource::{FileChange, FileFailure, PodBehind};
 use overlay_files::status::KeyStatus;
 
 use super::objection::PodFileState;
 use super::pod_state::CountedPod;
-use crate::api::{FileChange, FileFailure, PodBehind};
 
 /// Returns the key's new `lastChange`, given the `previous` one and the key's `present` value in the mesh.
 ///

@@ -10,8 +10,8 @@ use overlay_client::TopicFilter;
 use overlay_files::status::KeyStatus;
 use overlay_protocol::counts::Cause;
 
-use crate::controllers::files::observed::Observed;
-use crate::controllers::files::plan::{Plan, PlannedConfigMap};
+use crate::files::observed::Observed;
+use crate::files::plan::{Plan, PlannedConfigMap};
 
 /// The message "no daemon answers", for a key about which the survey has no result yet.
 ///

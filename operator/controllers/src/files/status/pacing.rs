@@ -15,11 +15,11 @@
 
 use std::time::Duration;
 
+use overlay_api::resource::{ConfigMapState, ConfigMapStatus, FileState, RolloutState};
 use tokio::time::Instant;
 
 use super::summary::FilesStatus;
-use crate::api::{ConfigMapState, ConfigMapStatus, FileState, RolloutState};
-use crate::controllers::files::timing::{FIRST_DELAY, LONGEST_DELAY, RELAPSE_GRACE};
+use crate::files::timing::{FIRST_DELAY, LONGEST_DELAY, RELAPSE_GRACE};
 
 /// Up to this many pods, each further pod of an applied key is a verdict.
 const FEW_PODS: i32 = 10;
@@ -152,9 +152,9 @@ fn is_new_stage(current: &ConfigMapStatus, before: &ConfigMapStatus) -> bool {
 mod tests {
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
     use k8s_openapi::jiff::Timestamp;
+    use overlay_api::resource::{FileChange, FileStatus};
 
     use super::*;
-    use crate::api::{FileChange, FileStatus};
 
     fn status(content: &str, applied: i32, pods: i32) -> FilesStatus {
         let change =

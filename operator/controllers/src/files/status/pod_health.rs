@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::jiff::Timestamp;
+use overlay_api::resource::{FileChange, FileEntry};
 
 use super::objection::Objection;
-use crate::api::{FileChange, FileEntry};
-use crate::controllers::files::observed::health::Health;
-use crate::controllers::files::observed::revision::Revision;
-use crate::controllers::files::observed::{ListedPod, Pods};
+use crate::files::observed::health::Health;
+use crate::files::observed::revision::Revision;
+use crate::files::observed::{ListedPod, Pods};
 
 /// The pod templates that have a healthy pod.
 ///

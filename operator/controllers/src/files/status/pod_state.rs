@@ -10,6 +10,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
+use overlay_api::build::{labels, names};
+use overlay_api::resource::{FileChange, FileEntry, PodBehind};
 use overlay_client::ObjectName;
 use overlay_files::rollout::{PROGRESS_DEADLINE, State};
 use overlay_files::status::{FollowerState, FollowerStatus};
@@ -17,11 +19,9 @@ use overlay_files::{follower_name, short_name};
 
 use super::objection::{Objection, PodFileState};
 use super::pod_health::HealthEvidence;
-use crate::api::{FileChange, FileEntry, PodBehind};
-use crate::build::{labels, names};
-use crate::controllers::files::observed::revision::{Revision, superseded};
-use crate::controllers::files::observed::{ListedPod, Pods, reports_by_name};
-use crate::controllers::files::plan::{Plan, PlannedApplication};
+use crate::files::observed::revision::{Revision, superseded};
+use crate::files::observed::{ListedPod, Pods, reports_by_name};
+use crate::files::plan::{Plan, PlannedApplication};
 
 /// A pod that counts in the status of a key.
 pub(super) struct CountedPod {

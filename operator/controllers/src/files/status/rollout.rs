@@ -3,11 +3,11 @@
 //! A pipeline may know nothing of rollouts, and only wait until its ConfigMap is `Written`. It must not go on while
 //! only the canaries have the new version. So a version counts as written only once it is stable and the key has it.
 
+use overlay_api::resource::{ConfigMapState, ConfigMapStatus, Rollout, RolloutState, RolloutStatus};
 use overlay_files::rollout::{Decision, Outcome};
 use overlay_files::short_name;
 
-use crate::api::{ConfigMapState, ConfigMapStatus, Rollout, RolloutState, RolloutStatus};
-use crate::controllers::files::observed::ObservedRollout;
+use crate::files::observed::ObservedRollout;
 
 /// Returns the status of a ConfigMap with a rollout.
 ///

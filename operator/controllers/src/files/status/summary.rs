@@ -3,17 +3,17 @@
 //! Pipelines read both lists together, so both are computed from the same snapshot of [`Observed`].
 
 use k8s_openapi::jiff::Timestamp;
+use overlay_api::resource::{
+    ConfigMapState, ConfigMapStatus, FileState, FileStatus, Finding, FindingKind, OverlayNodeStatus, RolloutStatus,
+};
 use overlay_client::TopicFilter;
 
 use super::entries;
 use super::file::file_status;
 use super::key_value::NO_ANSWER;
 use super::rollout::with_rollout;
-use crate::api::{
-    ConfigMapState, ConfigMapStatus, FileState, FileStatus, Finding, FindingKind, OverlayNodeStatus, RolloutStatus,
-};
-use crate::controllers::files::observed::Observed;
-use crate::controllers::files::plan::{Plan, PlannedConfigMap};
+use crate::files::observed::Observed;
+use crate::files::plan::{Plan, PlannedConfigMap};
 
 /// The part of an OverlayNode's status that is about ConfigMaps and files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,9 +25,6 @@ pub(crate) struct FilesStatus {
 }
 
 impl FilesStatus {
-    /// The message of a ConfigMap or key while the operator cannot resolve the names of the mesh.
-    pub(crate) const LOOKUP_FAILED: &str = "the operator's DNS lookup of the mesh's Services fails";
-
     /// Computes the status. `previous` supplies the history that cannot be observed, such as the failures of deleted
     /// pods.
     pub(crate) fn compute(plan: &Plan, observed: &Observed, previous: &Self, now: Timestamp) -> Self {
@@ -60,7 +57,7 @@ impl FilesStatus {
         let of_config_maps = self.config_maps.iter_mut().map(|config_map| &mut config_map.message);
         let of_files = self.files.iter_mut().map(|file| &mut file.message);
         for message in of_config_maps.chain(of_files).flatten() {
-            *message = message.replace(NO_ANSWER, Self::LOOKUP_FAILED);
+            *message = message.replace(NO_ANSWER, FileStatus::LOOKUP_FAILED);
         }
     }
 

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 
 use overlay_client::TopicFilter;
 
-use crate::controllers::files::observed::Observed;
-use crate::controllers::files::plan::Plan;
-use crate::controllers::problem::quote;
+use crate::files::observed::Observed;
+use crate::files::plan::Plan;
+use crate::problem::quote;
 
 const MAX_WARNINGS: usize = 5;
 /// The rest of a sentence that begins with a workload's name.

@@ -18,8 +18,8 @@ use tokio::sync::Semaphore;
 
 use super::quota::{Permit, Quota};
 use super::watches::{ConfigMapChanges, Watches};
-use crate::controllers::events::Events;
-use crate::controllers::writer::Writer;
+use crate::events::Events;
+use crate::writer::Writer;
 
 /// Concurrent requests for whole ConfigMaps. Each takes several times the size of its content.
 const MAX_REQUESTS: usize = 6;
@@ -87,7 +87,7 @@ impl ConfigMaps {
 
     /// Reads a ConfigMap, or None if it does not exist. The caller holds a [`Self::permit`].
     pub(crate) async fn get(&self, name: &str) -> kube::Result<Option<ConfigMap>> {
-        crate::k8s::read::get(&self.api, name).await
+        overlay_api::k8s::read::get(&self.api, name).await
     }
 
     /// Creates a ConfigMap. The caller holds a [`Self::permit`].

@@ -10,6 +10,8 @@ use std::convert::Infallible;
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
+use overlay_api::k8s::client_error::describe;
+use overlay_api::k8s::read;
 use overlay_client::{ObjectName, SetOptions, Topic, TopicFilter, ValueError, ValueSet, Values};
 use overlay_files::rollout::State;
 use overlay_files::status::{FollowerStatus, Targets};
@@ -17,12 +19,10 @@ use overlay_files::target::{FollowerId, RENEWAL_INTERVAL, Target};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::source::Feed;
+use super::source::Route;
 use super::stable_copy::state_of;
-use crate::controllers::files::observed::Observed;
-use crate::controllers::files::timing::{SHORTEST_RENEWAL, TARGET_BATCH_TIME, WARN_AFTER_FAILURES};
-use crate::k8s::client_error::describe;
-use crate::k8s::read;
+use crate::files::observed::Observed;
+use crate::files::timing::{SHORTEST_RENEWAL, TARGET_BATCH_TIME, WARN_AFTER_FAILURES};
 use crate::log_target;
 
 #[derive(Debug, thiserror::Error)]
@@ -41,7 +41,7 @@ enum TargetError {
 struct Draft {
     /// The hash of the files that the key has.
     content: ObjectName,
-    /// The [`Feed::stamp`] of the ConfigMap when the key was written from it.
+    /// The [`Route::stamp`] of the ConfigMap when the key was written from it.
     stamp: String,
     is_immutable: bool,
     /// The state of the rollout, so that each new step, canary or rollback causes a target at once. None without one.
@@ -56,7 +56,7 @@ pub(crate) struct TargetWriter {
     /// The name of the user's ConfigMap.
     pub(crate) config_map: String,
     /// The key that the target confirms, and the ConfigMap from which that key is written.
-    pub(crate) feed: Feed,
+    pub(crate) route: Route,
     /// The key of the target itself.
     pub(crate) target_key: Topic,
     pub(crate) values: Values,
@@ -73,7 +73,7 @@ impl TargetWriter {
         loop {
             let draft = self.draft(&observed.borrow_and_update());
             // A follower that has just connected should not wait for the regular renewal.
-            let waiting = waiting_followers(&observed.borrow(), &self.feed.destination);
+            let waiting = waiting_followers(&observed.borrow(), &self.route.destination);
             if !waiting.is_subset(&waiting_before) {
                 interval = SHORTEST_RENEWAL;
             }
@@ -87,7 +87,7 @@ impl TargetWriter {
                 {
                     tracing::warn!(
                         target: log_target::FILES_TARGETS,
-                        config_map = self.feed.name,
+                        config_map = self.route.name,
                         "pods will get changes from the kubelet: {error}"
                     );
                 }
@@ -103,7 +103,7 @@ impl TargetWriter {
 
     /// None if no follower needs a target, or if the operator cannot confirm a version.
     fn draft(&self, observed: &Observed) -> Option<Draft> {
-        let key = &self.feed.destination;
+        let key = &self.route.destination;
         let rollout = observed.rollouts.get(key);
         // A rollout always needs a target, because the target names its canaries.
         if rollout.is_none() && !observed.followers(key).iter().any(needs_target) {
@@ -119,7 +119,7 @@ impl TargetWriter {
         }
         let written = source.written.as_ref()?;
         // With a rollout, nothing is confirmed while its state is unknown, as when the stable copy cannot be read.
-        let state = if self.feed.is_stable_copy { Some(observed.rollout_state(key)?.clone()) } else { None };
+        let state = if self.route.is_stable_copy { Some(observed.rollout_state(key)?.clone()) } else { None };
         Some(Draft {
             content: *written.contents.get(key.as_str())?,
             stamp: written.stamp.clone(),
@@ -135,8 +135,8 @@ impl TargetWriter {
         // The mesh orders writes by a version. Get that version before asking the API server, so that a delayed write
         // loses to the next write.
         let write_version = self.values.begin_set(&self.target_key).await?;
-        let metadata = self.api.get_metadata(&self.feed.name).await?.metadata;
-        if self.feed.stamp(&metadata).as_ref() != Some(&draft.stamp) {
+        let metadata = self.api.get_metadata(&self.route.name).await?.metadata;
+        if self.route.stamp(&metadata).as_ref() != Some(&draft.stamp) {
             return Err(TargetError::Outdated);
         }
         // With a template list, a new pod may have started with an edit that the rollout has not seen yet. A target
@@ -150,8 +150,8 @@ impl TargetWriter {
         // A rollout's target also names the new version and its canaries. It comes from the state just read, because
         // the stamp does not change with a step, and so does not show whether `draft.rollout` is current.
         let target = match state_of(&metadata) {
-            Ok(Some(state)) if self.feed.is_stable_copy => state.target(&self.feed.name),
-            _ => Target::new(draft.content, &self.feed.name).with_immutable(draft.is_immutable),
+            Ok(Some(state)) if self.route.is_stable_copy => state.target(&self.route.name),
+            _ => Target::new(draft.content, &self.route.name).with_immutable(draft.is_immutable),
         };
         let mut set = ValueSet::default();
         set.insert(&self.target_key, "application/json", serde_json::json!(target).to_string().as_bytes())?;

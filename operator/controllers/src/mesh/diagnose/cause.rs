@@ -16,9 +16,10 @@ use std::cmp::Reverse;
 
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Event, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use overlay_api::k8s::pods::{condition, is_ready, is_terminating};
+use overlay_api::reason::Reason;
 
-use crate::controllers::problem::{Problem, Reason, quote};
-use crate::k8s::pods::{condition, is_ready, is_terminating};
+use crate::problem::{Problem, quote};
 
 /// The most pods that a message names.
 const MAX_NAMES: usize = 3;

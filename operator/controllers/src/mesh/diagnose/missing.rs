@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
+use overlay_api::build::names;
+use overlay_api::k8s::pods::{condition, is_ready, is_stuck_terminating, is_terminating};
+use overlay_api::resource::OverlayNode;
 
-use crate::api::OverlayNode;
-use crate::build::names;
-use crate::controllers::mesh::daemons::container_status;
-use crate::k8s::pods::{condition, is_ready, is_stuck_terminating, is_terminating};
+use crate::mesh::daemons::container_status;
 
 /// How long an established daemon may lack a node, or be unready after it was ready.
 const REPLACEMENT_TIME: SignedDuration = SignedDuration::from_secs(90);
@@ -105,11 +105,11 @@ fn running_since(pod: &Pod) -> Option<Timestamp> {
 
 #[cfg(test)]
 mod tests {
+    use overlay_api::resource::OverlayNodeSpec;
     use serde_json::{Value, json};
 
     use super::Absence::{Ordinary, Overdue, Prolonged};
     use super::*;
-    use crate::api::OverlayNodeSpec;
 
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(1_800_000_000 + second).unwrap()

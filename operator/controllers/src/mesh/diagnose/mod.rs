@@ -19,16 +19,16 @@ mod schedule;
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
+use overlay_api::build::names;
+use overlay_api::resource::OverlayNode;
 use tokio::time::Instant;
 
 pub(super) use self::missing::{Absence, MissingDaemon};
 use self::schedule::{Findings, Next, Schedule};
 use super::zones::NodeZones;
-use crate::api::OverlayNode;
-use crate::build::names;
-use crate::controllers::dereference::{PodCounts, Reader};
-use crate::controllers::problem::Problem;
+use crate::dereference::{PodCounts, Reader};
 use crate::log_target;
+use crate::problem::Problem;
 
 /// The most pods whose events are read. Usually all pods have the same problem.
 const PODS_WITH_EVENTS: usize = 4;

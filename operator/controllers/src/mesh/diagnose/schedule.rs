@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
 use kube::runtime::reflector::{ObjectRef, Store};
+use overlay_api::resource::{OverlayNode, OverlayNodeStatus};
 use overlay_transport::backoff::doubled;
 use tokio::time::Instant;
 
 use super::missing::MissingDaemon;
-use crate::api::{OverlayNode, OverlayNodeStatus};
-use crate::controllers::dereference::PodCounts;
-use crate::controllers::problem::Problem;
+use crate::dereference::PodCounts;
+use crate::problem::Problem;
 
 /// How long daemons may take to become ready before the first diagnosis. Most need less.
 const GRACE: Duration = Duration::from_secs(3);
@@ -148,12 +148,13 @@ fn unready_for(status: Option<&OverlayNodeStatus>, now: Timestamp) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use overlay_api::reason::Reason;
+
     use super::*;
-    use crate::controllers::problem::Reason;
 
     fn stored() -> (Store<OverlayNode>, OverlayNode) {
         let (store, mut writer) = kube::runtime::reflector::store();
-        let mut node = OverlayNode::new("mesh", crate::api::OverlayNodeSpec::default());
+        let mut node = OverlayNode::new("mesh", overlay_api::resource::OverlayNodeSpec::default());
         node.metadata.namespace = Some("a".into());
         writer.apply_watcher_event(&kube::runtime::watcher::Event::Apply(node.clone()));
         (store, node)

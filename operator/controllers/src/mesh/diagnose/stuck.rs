@@ -6,12 +6,13 @@
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
+use overlay_api::k8s::placement::Placement;
+use overlay_api::k8s::pods::is_stuck_terminating;
+use overlay_api::reason::Reason;
+use overlay_api::short_list::short_list;
 
-use crate::controllers::mesh::zones::NodeZones;
-use crate::controllers::problem::{Problem, Reason};
-use crate::k8s::placement::Placement;
-use crate::k8s::pods::is_stuck_terminating;
-use crate::short_list::short_list;
+use crate::mesh::zones::NodeZones;
+use crate::problem::Problem;
 
 /// The most pods that the message names.
 const MAX_NAMES: usize = 5;

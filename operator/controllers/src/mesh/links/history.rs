@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use overlay_api::resource::{Finding, OverlayNodeStatus};
 use tokio::time::Instant;
 
 use super::snapshot::{LinkReport, Snapshot};
 use super::trouble::LinkTrouble;
-use crate::api::{Finding, OverlayNodeStatus};
 
 /// Trouble is reported once the same daemon has shown it at every poll for this long. That outlasts a DNS cache of
 /// 30 s, which can hide a replaced pod from its peers.

@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use overlay_api::daemon_admin::daemon_metrics::DaemonMetrics;
 use overlay_protocol::config::MAX_PEERS;
 use overlay_protocol::counts::Cause;
 
-use crate::controllers::problem::truncate;
-use crate::daemon_admin::daemon_metrics::DaemonMetrics;
+use crate::problem::truncate;
 
 /// The longest name of a peer. A pod may run any image, so longer ones are cut.
 const MAX_NAME_BYTES: usize = 63;

@@ -1,10 +1,11 @@
 use std::time::Duration;
 
+use overlay_api::daemon_admin::daemon_metrics::DaemonMetrics;
+use overlay_api::resource::OverlayNodeStatus;
 use tokio::time::Instant;
 
 use super::*;
-use crate::api::OverlayNodeStatus;
-use crate::daemon_admin::daemon_metrics::{DaemonMetrics, IDLE_DAEMON};
+use crate::testing::IDLE_DAEMON;
 
 const PARTITION: &str = r#"overlay_not_current{reason="partition",amnesia="on"} 1"#;
 

@@ -2,9 +2,10 @@
 //!
 //! A finding has no times or rates, so trouble that stays the same causes no writes.
 
+use overlay_api::resource::{Finding, FindingKind};
+use overlay_api::short_list::short_list;
+
 use super::snapshot::Snapshot;
-use crate::api::{Finding, FindingKind};
-use crate::short_list::short_list;
 
 /// The most daemons whose links a message describes, and the most names in a list.
 const MAX_LISTED: usize = 3;

@@ -11,18 +11,18 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
+use overlay_api::build::{Inputs, labels, names};
+use overlay_api::k8s::client_error::describe;
+use overlay_api::k8s::pods::is_terminating;
+use overlay_api::resource::OverlayNode;
 use serde::Deserialize;
 
-use crate::api::OverlayNode;
-use crate::build::{Inputs, labels, names};
-use crate::controllers::dereference::Reader;
-use crate::controllers::mesh::daemons;
-use crate::controllers::problem::Problem;
-use crate::controllers::writer::Writer;
+use crate::dereference::Reader;
 use crate::k8s::backoff::Backoff;
-use crate::k8s::client_error::describe;
-use crate::k8s::pods::is_terminating;
 use crate::log_target;
+use crate::mesh::daemons;
+use crate::problem::Problem;
+use crate::writer::Writer;
 
 /// The longest time between two checks of the same OverlayNode.
 const LONGEST_DELAY: Duration = Duration::from_secs(30);

@@ -16,14 +16,14 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
+use overlay_api::build::{has_room_for_newcomers, names};
+use overlay_api::k8s::pods::is_ready;
+use overlay_api::resource::OverlayNode;
 
-use crate::api::OverlayNode;
-use crate::build::{has_room_for_newcomers, names};
-use crate::controllers::dereference::Reader;
-use crate::controllers::mesh::daemons;
-use crate::controllers::mesh::stateful_set;
-use crate::controllers::problem::Problem;
-use crate::k8s::pods::is_ready;
+use crate::dereference::Reader;
+use crate::mesh::daemons;
+use crate::mesh::stateful_set;
+use crate::problem::Problem;
 
 /// The annotation of a StatefulSet with the lowest ordinal of a newcomer.
 const FIRST_NEWCOMER: &str = "overlay.rustyonions.io/first-newcomer";

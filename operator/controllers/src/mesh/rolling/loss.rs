@@ -9,17 +9,17 @@ use std::ops::Range;
 
 use kube::Resource;
 use kube::runtime::events::EventType;
+use overlay_api::build::names;
+use overlay_api::resource::OverlayNode;
 
 use super::notes::Notes;
 use super::survey::{self, Member};
 use super::value_gate::{Risk, ValueGate, ValueSettings};
-use crate::api::OverlayNode;
-use crate::build::names;
-use crate::controllers::dereference::Reader;
-use crate::controllers::events::Notice;
-use crate::controllers::writer::Writer;
+use crate::dereference::Reader;
+use crate::events::Notice;
 use crate::log_target;
 use crate::telemetry::metrics::Metrics;
+use crate::writer::Writer;
 
 /// The warnings for stopping the daemons with these ordinals at once and for good. A scale-down needs them with
 /// `spec.stopRegardless`, and when it goes to zero replicas.

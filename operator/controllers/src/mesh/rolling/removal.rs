@@ -9,10 +9,11 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use overlay_api::resource::StaticPeer;
+
 use super::gate::Wait;
 use super::survey::Member;
-use crate::api::StaticPeer;
-use crate::controllers::mesh::daemons::Report;
+use crate::mesh::daemons::Report;
 
 /// One step of a scale-down.
 pub(super) struct Removal<'a> {

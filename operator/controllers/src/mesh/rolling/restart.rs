@@ -27,6 +27,9 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
+use overlay_api::build::{Objects, labels};
+use overlay_api::key_secrets::CaRenewal;
+use overlay_api::resource::OverlayNode;
 use serde_json::json;
 
 use self::order::Restart;
@@ -35,15 +38,12 @@ use super::notes::Notes;
 use super::survey;
 use super::survey::Member;
 use super::value_gate::ValueSettings;
-use crate::api::OverlayNode;
-use crate::build::{Objects, labels};
-use crate::controllers::dereference::{PodCounts, Reader};
-use crate::controllers::mesh::poll::Answers;
-use crate::controllers::mesh::{stateful_set, template_record};
-use crate::controllers::problem::Problem;
+use crate::dereference::{PodCounts, Reader};
 use crate::k8s::foreign_fields;
 use crate::k8s::kind::ObjectKind;
-use crate::key_secrets::CaRenewal;
+use crate::mesh::poll::Answers;
+use crate::mesh::{stateful_set, template_record};
+use crate::problem::Problem;
 
 mod order;
 

@@ -9,6 +9,8 @@
 //! Each reconciliation takes at most one step.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
+use overlay_api::build::names;
+use overlay_api::resource::{OverlayNode, StaticPeer};
 
 use super::gate::{Gate, Wait};
 use super::growth;
@@ -17,11 +19,9 @@ use super::notes::Notes;
 use super::removal::Removal;
 use super::survey::{self, Member};
 use super::value_gate::{ValueGate, ValueSettings};
-use crate::api::{OverlayNode, StaticPeer};
-use crate::build::names;
-use crate::controllers::dereference::Reader;
-use crate::controllers::mesh::stateful_set;
-use crate::controllers::problem::Problem;
+use crate::dereference::Reader;
+use crate::mesh::stateful_set;
+use crate::problem::Problem;
 
 /// Decides the next step of a scale-down. If that step doesn't reach `spec.replicas` yet, this returns a copy of `node`
 /// with the number of replicas to apply for now. None means that the spec can be applied as it is. `cached` is the

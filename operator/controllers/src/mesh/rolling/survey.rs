@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
+use overlay_api::build::{labels, names};
+use overlay_api::daemon_admin::values::ValueReport;
+use overlay_api::k8s::pods::{is_ready, is_terminating};
+use overlay_api::resource::OverlayNode;
 
-use crate::api::OverlayNode;
-use crate::build::{labels, names};
-use crate::controllers::dereference::Reader;
-use crate::controllers::mesh::daemons::{self, Report};
-use crate::controllers::problem::Problem;
-use crate::daemon_admin::values::ValueReport;
-use crate::k8s::pods::{is_ready, is_terminating};
+use crate::dereference::Reader;
+use crate::mesh::daemons::{self, Report};
+use crate::problem::Problem;
 
 /// How long a pod may take to become ready or to terminate, before the operator assumes that it won't. This is shorter
 /// than the 90 s for which a new daemon waits for sessions with all running peers (`JOIN_TIMEOUT_MS`).

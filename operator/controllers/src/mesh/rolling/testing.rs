@@ -2,13 +2,13 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
+use overlay_api::build::labels;
+use overlay_api::daemon_admin::values::ValueReport;
+use overlay_api::resource::OverlayNode;
 
 use super::survey::{Member, Transition};
 use super::value_gate::ValueSettings;
-use crate::api::OverlayNode;
-use crate::build::labels;
-use crate::controllers::mesh::daemons::Report;
-use crate::daemon_admin::values::ValueReport;
+use crate::mesh::daemons::Report;
 
 /// The default of `spec.gossip.fanout`. In the small meshes of these tests, it makes every daemon a peer of every other.
 pub(super) const FANOUT: u32 = 6;
@@ -163,10 +163,10 @@ pub(super) fn default_value_settings() -> ValueSettings {
 
 /// What daemons report about their values. Unless a name says otherwise, the mesh has ten values without a source.
 pub(super) mod values {
-    use crate::daemon_admin::values::ValueReport;
+    use overlay_api::daemon_admin::values::ValueReport;
 
     pub(crate) fn all() -> ValueReport {
-        ValueReport::healthy()
+        crate::testing::healthy_values()
     }
 
     pub(crate) fn all_but_one() -> ValueReport {

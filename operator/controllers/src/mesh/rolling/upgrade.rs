@@ -23,12 +23,12 @@ use std::time::Duration;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use overlay_api::build::{self, names};
+use overlay_api::resource::{OverlayNode, Upgrade, UpgradePhase};
 
 use super::notes::Notes;
-use crate::api::{OverlayNode, Upgrade, UpgradePhase};
-use crate::build::{self, names};
-use crate::controllers::dereference::PodCounts;
-use crate::controllers::mesh::template_record;
+use crate::dereference::PodCounts;
+use crate::mesh::template_record;
 
 /// How often the first meshes in the queue check for their turn. Those further back check less often.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

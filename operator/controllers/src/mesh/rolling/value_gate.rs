@@ -20,12 +20,12 @@
 use std::fmt;
 use std::ops::Range;
 
+use overlay_api::build::{self, Layout};
+use overlay_api::daemon_admin::values::ValueReport;
+use overlay_api::resource::{OverlayNode, TlsSource};
 use overlay_protocol::config::ValueLimits;
 
 use super::survey::Member;
-use crate::api::{OverlayNode, TlsSource};
-use crate::build::{self, Layout};
-use crate::daemon_admin::values::ValueReport;
 
 /// Why values would be lost. `holder` is the name of a daemon that has values without a source.
 ///

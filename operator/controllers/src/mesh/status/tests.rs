@@ -1,19 +1,21 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
+use overlay_api::build;
+use overlay_api::daemon_admin::daemon_metrics::DaemonMetrics;
+use overlay_api::daemon_admin::values::Trouble;
+use overlay_api::reason::Reason;
+use overlay_api::resource::{OverlayNode, OverlayNodeSpec, TlsSource, TlsStatus, ValuesStatus};
 
 use super::*;
-use crate::api::{OverlayNode, OverlayNodeSpec, TlsSource, TlsStatus, ValuesStatus};
-use crate::build;
-use crate::controllers::dereference::PodCounts;
-use crate::controllers::files::FilesStatus;
-use crate::controllers::mesh::conditions::{MAX_MESSAGE, find, new_troubles, transition};
-use crate::controllers::mesh::facts::{Applied, FileFacts, Warnings};
-use crate::controllers::mesh::links::{LinkHistory, LinkReport, Snapshot, Verdicts};
-use crate::controllers::mesh::rolling::config_check::{ConfigProgress, TargetConfig};
-use crate::controllers::mesh::values::ValueState;
-use crate::controllers::problem::{Problem, Reason};
-use crate::daemon_admin::daemon_metrics::{DaemonMetrics, IDLE_DAEMON};
-use crate::daemon_admin::values::Trouble;
+use crate::dereference::PodCounts;
+use crate::files::FilesStatus;
+use crate::mesh::conditions::{MAX_MESSAGE, find, new_troubles, transition};
+use crate::mesh::facts::{Applied, FileFacts, Warnings};
+use crate::mesh::links::{LinkHistory, LinkReport, Snapshot, Verdicts};
+use crate::mesh::rolling::config_check::{ConfigProgress, TargetConfig};
+use crate::mesh::values::ValueState;
+use crate::problem::Problem;
+use crate::testing::IDLE_DAEMON;
 
 mod findings;
 mod losses;

@@ -16,16 +16,16 @@ mod stored;
 use std::time::SystemTime;
 
 use k8s_openapi::api::core::v1::Secret;
+use overlay_api::build::{self, Credentials, TlsSecret};
+use overlay_api::k8s::owners;
+use overlay_api::key_secrets::InstallationKeys;
+use overlay_api::trust::{Lifetime, TokenPair, TrustError};
 use serde_json::Value;
 
 pub(crate) use self::profile::MeshProfile;
 use self::stored::{Certificate, bytes, reusable_certificate, text};
 use super::tls_source::CertificateMode;
-use crate::build::{self, Credentials, TlsSecret};
-use crate::controllers::dereference::ExistingSecrets;
-use crate::k8s::owners;
-use crate::key_secrets::InstallationKeys;
-use crate::trust::{Lifetime, TokenPair, TrustError};
+use crate::dereference::ExistingSecrets;
 
 /// Valid credentials. No `Debug`: they contain private keys.
 pub(crate) struct ValidCredentials {

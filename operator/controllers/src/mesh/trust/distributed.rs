@@ -6,8 +6,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::api::TrustStatus;
-use crate::controllers::problem::Problem;
+use overlay_api::resource::TrustStatus;
+
+use crate::problem::Problem;
 
 /// The delay before a failed write or deletion of a Secret in another namespace is retried.
 const RETRY: Duration = Duration::from_secs(30);

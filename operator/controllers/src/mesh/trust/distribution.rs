@@ -9,19 +9,20 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
+use overlay_api::build::names;
+use overlay_api::key_secrets::InstallationKeys;
+use overlay_api::reason::Reason;
+use overlay_api::resource::OverlayNode;
 use serde_json::json;
 
 use super::credentials::MeshProfile;
 use super::distributed::Distributed;
 use super::exported_secrets::{ExportMode, export};
 use super::tls_source::CertificateMode;
-use crate::api::OverlayNode;
-use crate::build::names;
-use crate::controllers::diff::digest;
-use crate::controllers::mesh::context::Context;
-use crate::controllers::mesh::rolling::loss;
-use crate::controllers::problem::{Problem, Reason};
-use crate::key_secrets::InstallationKeys;
+use crate::diff::digest;
+use crate::mesh::context::Context;
+use crate::mesh::rolling::loss;
+use crate::problem::Problem;
 
 /// Brings `keys` to everybody who uses the mesh. Returns the new `status.trust`, the state of the exported Secrets, and
 /// the problem, if any, that makes the condition `TrustReady` false.

@@ -11,23 +11,23 @@ use std::time::SystemTime;
 
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use kube::{Resource, ResourceExt};
+use overlay_api::build::{self, SidecarUser, labels, names};
+use overlay_api::k8s::client_error::describe;
+use overlay_api::key_secrets::InstallationKeys;
+use overlay_api::resource::OverlayNode;
+use overlay_api::trust::TrustError;
 use overlay_protocol::identity::NameError;
 use serde_json::json;
 
 use super::credentials::{MeshProfile, clients};
 use super::distributed::Exported;
-use crate::api::OverlayNode;
-use crate::build::{self, SidecarUser, labels, names};
-use crate::controllers::apply::confirm_change;
-use crate::controllers::dereference::Reader;
-use crate::controllers::diff::{self, DesiredObject};
-use crate::controllers::mesh::context::Context;
-use crate::controllers::problem::{Problem, quote};
+use crate::apply::confirm_change;
+use crate::dereference::Reader;
+use crate::diff::{self, DesiredObject};
 use crate::k8s::cache::Unseen;
-use crate::k8s::client_error::describe;
 use crate::k8s::kind::ObjectKind;
-use crate::key_secrets::InstallationKeys;
-use crate::trust::TrustError;
+use crate::mesh::context::Context;
+use crate::problem::{Problem, quote};
 
 /// Kubernetes' limit for the length of a label's value.
 const MAX_LABEL: usize = 63;

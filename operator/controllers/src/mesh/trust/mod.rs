@@ -4,7 +4,7 @@
 //! identity, and a *token*, a signed JWT with their permissions in the mesh. The operator writes both to Secrets.
 //! Alternatively, each daemon pod gets a certificate of its own, which its kubelet requests.
 //!
-//! [`crate::controllers::installation`] has the installation's keys, and rotates them, and [`crate::trust`] has the
+//! [`crate::installation`] has the installation's keys, and rotates them, and [`overlay_api::trust`] has the
 //! cryptography. In a rotation, a new key may sign only when everybody trusts it. So each mesh confirms in
 //! `status.trust` which keys it has distributed.
 //!

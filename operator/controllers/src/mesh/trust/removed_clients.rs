@@ -2,11 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use overlay_api::build::{self, names};
+use overlay_api::resource::OverlayNode;
+use overlay_api::short_list::short_list;
 use overlay_protocol::identity::SpiffeId;
-
-use crate::api::OverlayNode;
-use crate::build::{self, names};
-use crate::short_list::short_list;
 
 /// The most clients that the warning names.
 const MAX_NAMES: usize = 8;

@@ -8,6 +8,12 @@
 use std::time::SystemTime;
 
 use kube::ResourceExt;
+use overlay_api::build::{self, Layout, names};
+use overlay_api::k8s::owners::is_controlled_by;
+use overlay_api::key_secrets::InstallationKeys;
+use overlay_api::reason::Reason;
+use overlay_api::resource::OverlayNode;
+use overlay_api::trust::{ClientToken, Lifetime, TrustError};
 use overlay_protocol::identity::{SpiffeId, TenantId};
 
 use super::credentials::{MeshProfile, ValidCredentials, reuse_or_issue};
@@ -15,17 +21,12 @@ use super::distributed::Distributed;
 use super::distribution::distribute;
 use super::exported_secrets::ExportMode;
 use super::tls_source::{CertificateMode, source_of_set};
-use crate::api::OverlayNode;
-use crate::build::{self, Layout, names};
-use crate::controllers::apply::apply_changes;
-use crate::controllers::dereference::{ExistingSecrets, PodCounts};
-use crate::controllers::diff::DesiredObject;
-use crate::controllers::mesh::context::Context;
-use crate::controllers::problem::{Problem, Reason};
+use crate::apply::apply_changes;
+use crate::dereference::{ExistingSecrets, PodCounts};
+use crate::diff::DesiredObject;
 use crate::k8s::kind::ObjectKind;
-use crate::k8s::owners::is_controlled_by;
-use crate::key_secrets::InstallationKeys;
-use crate::trust::{ClientToken, Lifetime, TrustError};
+use crate::mesh::context::Context;
+use crate::problem::Problem;
 
 /// Reuses the credentials in the `existing` Secrets or issues new ones, and counts the new ones in the metrics.
 ///

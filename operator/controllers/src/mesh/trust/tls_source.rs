@@ -9,13 +9,14 @@
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::ConfigMap;
+use overlay_api::build::names::SIGNER;
+use overlay_api::build::tls_source_of;
+use overlay_api::reason::Reason;
+use overlay_api::resource::{CertificateSource, TlsSource};
 
-use crate::api::{CertificateSource, TlsSource};
-use crate::build::names::SIGNER;
-use crate::build::tls_source_of;
-use crate::controllers::capabilities::{Capabilities, Kubelets};
-use crate::controllers::dereference::PodCounts;
-use crate::controllers::problem::{Problem, Reason};
+use crate::capabilities::{Capabilities, Kubelets};
+use crate::dereference::PodCounts;
+use crate::problem::Problem;
 
 /// The source that follows from the spec and from what runs. None if it depends on the cluster:
 /// see [`choose_for_cluster`].
@@ -135,10 +136,10 @@ pub(crate) fn uses_pod_identities(
 #[cfg(test)]
 mod tests {
     use k8s_openapi::api::apps::v1::{StatefulSetSpec, StatefulSetStatus};
+    use overlay_api::build::{self, Layout};
+    use overlay_api::resource::{OverlayNode, OverlayNodeSpec};
 
     use super::*;
-    use crate::api::{OverlayNode, OverlayNodeSpec};
-    use crate::build::{self, Layout};
 
     const PER_POD: TlsSource = TlsSource::PodCertificate;
     const SHARED: TlsSource = TlsSource::SelfManaged;

@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use overlay_api::k8s::client_error::describe;
 use tokio::time::Instant;
 
-use crate::k8s::client_error::describe;
 use crate::k8s::nodes::{NodeList, Nodes};
 use crate::log_target;
 

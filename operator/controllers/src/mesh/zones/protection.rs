@@ -5,12 +5,12 @@
 //! daemons. That is its remedy, and if it doesn't help, the cluster has no third zone for them.
 
 use k8s_openapi::jiff::Timestamp;
+use overlay_api::resource::{Finding, FindingKind, OverlayNode, OverlayNodeStatus, ZoneProtection, ZoneStatus};
 
 use super::spread::MIN_ZONES;
 use super::survey::ZoneSurvey;
 use super::verdict::{Doubt, Verdict, Weakness, judge};
 use super::warning::warning;
-use crate::api::{Finding, FindingKind, OverlayNode, OverlayNodeStatus, ZoneProtection, ZoneStatus};
 use crate::k8s::time::whole_seconds;
 
 /// What a reconciliation has found out about the zones of a mesh.

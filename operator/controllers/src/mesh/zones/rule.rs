@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::ResourceExt;
+use overlay_api::resource::OverlayNode;
 
 use super::spread::{Spread, replicas};
 use super::survey::{Daemon, MIN_REPLICAS, ZoneSurvey};
-use crate::api::OverlayNode;
 
 /// The annotation of a StatefulSet that is present while the rule is on.
 const ANNOTATION: &str = "overlay.rustyonions.io/exclude-own-zone";

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use overlay_api::build::names;
+use overlay_api::resource::OverlayNode;
 use overlay_protocol::topology;
 
 use super::survey::{Daemon, ZoneSurvey};
-use crate::api::OverlayNode;
-use crate::build::names;
 
 /// A daemon's own zone and two others. With fewer, the rule would stop its writes whenever the other zone is down.
 pub(super) const MIN_ZONES: usize = 3;

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
+use overlay_api::daemon_admin::daemon_metrics::DaemonMetrics;
+use overlay_api::k8s::placement::Placement;
+use overlay_api::k8s::pods::{is_ready, is_terminating};
 
 use super::node_zones::NodeZones;
-use crate::controllers::mesh::daemons::Responses;
-use crate::daemon_admin::daemon_metrics::DaemonMetrics;
-use crate::k8s::placement::Placement;
-use crate::k8s::pods::{is_ready, is_terminating};
+use crate::mesh::daemons::Responses;
 
 /// A smaller mesh that spans three zones has one daemon in each, and needs no rule. So no nodes are listed for it.
 pub(super) const MIN_REPLICAS: usize = 4;

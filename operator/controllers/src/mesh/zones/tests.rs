@@ -1,13 +1,13 @@
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::jiff::Timestamp;
+use overlay_api::resource::ZoneProtection::{Protected, Unknown, Unprotected};
+use overlay_api::resource::{OverlayNode, OverlayNodeStatus};
 use overlay_protocol::topology;
 use serde_json::json;
 
 use super::survey::Daemon;
 use super::warning::warning;
 use super::*;
-use crate::api::ZoneProtection::{Protected, Unknown, Unprotected};
-use crate::api::{OverlayNode, OverlayNodeStatus};
 
 const WEAK: &str = "the mesh would not survive the loss of a zone";
 const ENDED: &str = "the mesh no longer survives the loss of a zone";

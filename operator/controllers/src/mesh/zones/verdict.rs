@@ -1,9 +1,10 @@
 //! Judges whether a mesh would survive the loss of a zone.
 
+use overlay_api::build::{self, names};
+use overlay_api::resource::{Finding, FindingKind, OverlayNode};
+
 use super::spread::{MIN_ZONES, Spread, replicas};
 use super::survey::ZoneSurvey;
-use crate::api::{Finding, FindingKind, OverlayNode};
-use crate::build::{self, names};
 
 /// Whether a mesh would survive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

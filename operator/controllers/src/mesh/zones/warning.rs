@@ -1,10 +1,11 @@
 //! Whoever runs daemons in three zones expects them to survive the loss of one. The status warns if they would not.
 
+use overlay_api::build::names;
+use overlay_api::resource::{Finding, FindingKind, OverlayNode};
+
 use super::spread::{Spread, replicas};
 use super::survey::{MIN_REPLICAS, ZoneSurvey};
 use super::verdict::find_weakness;
-use crate::api::{Finding, FindingKind, OverlayNode};
-use crate::build::names;
 
 /// The finding that the mesh falls short. While the zone of a daemon is not known, as in a restart, the previous one stays.
 pub(super) fn warning(node: &OverlayNode, survey: &ZoneSurvey) -> Option<Finding> {

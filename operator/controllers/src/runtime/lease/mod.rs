@@ -23,13 +23,13 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::jiff::Timestamp;
 use kube::Client;
 use kube::api::{Api, PostParams};
+use overlay_api::build::labels;
+use overlay_api::k8s::client_error::describe;
+use overlay_api::k8s::read;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use self::election::{Election, Step};
 use self::fence::WriteFence;
-use crate::build::labels;
-use crate::k8s::client_error::describe;
-use crate::k8s::read;
 use crate::log_target;
 use crate::telemetry::health::Health;
 

@@ -1,9 +1,9 @@
 use k8s_openapi::ByteString;
+use overlay_api::build::{Layout, daemon_config, pod_template};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::build::{Layout, daemon_config, pod_template};
 
 fn csr(key: &KeyPair) -> Vec<u8> {
     let mut params = CertificateParams::default();

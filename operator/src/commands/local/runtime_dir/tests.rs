@@ -1,6 +1,8 @@
-use super::*;
-use crate::api::OverlayNodeSpec;
 use std::os::unix::fs::PermissionsExt;
+
+use overlay_api::resource::OverlayNodeSpec;
+
+use super::*;
 
 const XDG: &str = "/run/user/1000";
 

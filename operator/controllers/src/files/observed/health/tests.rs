@@ -1,9 +1,9 @@
+use overlay_api::build::names;
 use serde_json::{Value, json};
 
 use super::Health::{Crashing, Healthy, NeverReady, OtherwiseUnready, Starting, StillCrashing, TurnedUnready};
 use super::*;
-use crate::build::names;
-use crate::controllers::files::observed::vitals::follower_was_oom_killed;
+use crate::files::observed::vitals::follower_was_oom_killed;
 
 /// So many seconds after the change.
 fn at(seconds: i64) -> Timestamp {

@@ -1,13 +1,13 @@
 use kube::runtime::reflector::ObjectRef;
+use overlay_api::resource::FileEntry;
 use overlay_client::{ObjectName, TenantId, Version};
 use overlay_files::status::{FollowerState, FollowerStatus, KeyStatus};
 
 use super::*;
-use crate::api::FileEntry;
-use crate::controllers::files::observed::revision::Revision;
-use crate::controllers::files::observed::vitals::{Crash, Vitals};
-use crate::controllers::files::observed::{ListedPod, SourceState, Written};
-use crate::controllers::files::plan::PlannedApplication;
+use crate::files::observed::revision::Revision;
+use crate::files::observed::vitals::{Crash, Vitals};
+use crate::files::observed::{ListedPod, SourceState, Written};
+use crate::files::plan::PlannedApplication;
 
 const NEW: ObjectName = ObjectName([2; 32]);
 const OLD: ObjectName = ObjectName([1; 32]);

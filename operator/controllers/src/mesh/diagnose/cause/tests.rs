@@ -1,7 +1,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::controllers::problem::MAX_QUOTE;
+use crate::problem::MAX_QUOTE;
 
 const T0: i64 = 1_800_000_000;
 

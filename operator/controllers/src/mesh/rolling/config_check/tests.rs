@@ -1,5 +1,5 @@
 use super::*;
-use crate::controllers::mesh::daemons::MAX_READYZ_BYTES;
+use crate::mesh::daemons::MAX_READYZ_BYTES;
 
 /// A target whose daemons have these names and these hashes of their peers files.
 fn target(peers: &[(&str, &str)]) -> TargetConfig {
@@ -48,7 +48,7 @@ async fn only_a_matching_response_counts_as_current() {
             tokio::io::AsyncWriteExt::write_all(&mut stream, response.as_bytes()).await.ok();
         };
         let (response, ()) =
-            tokio::join!(crate::daemon_admin::admin_client::get(admin, "/readyz", MAX_READYZ_BYTES), serve);
+            tokio::join!(overlay_api::daemon_admin::admin_client::get(admin, "/readyz", MAX_READYZ_BYTES), serve);
         let state = response.and_then(|(_, body)| target.state_of("m-0", &body)).unwrap_or(DaemonState::Unreachable);
         assert_eq!(state, expected, "{}", &body[..body.len().min(40)]);
     }

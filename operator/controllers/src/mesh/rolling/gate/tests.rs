@@ -1,7 +1,7 @@
 //! Each test asks whether `m-0`, the first of three daemons, may be stopped.
 
 use super::*;
-use crate::controllers::mesh::rolling::testing::{Daemon, FANOUT, down, mesh, on_lost_node, ready, unready};
+use crate::mesh::rolling::testing::{Daemon, FANOUT, down, mesh, on_lost_node, ready, unready};
 
 fn wait(daemons: [Daemon; 3]) -> Option<Wait> {
     Gate::new(&mesh(&daemons), FANOUT, None).check(&(0..1))

@@ -15,11 +15,11 @@
 //!
 //! A pod is *down* if its [`Member`] is not running.
 
-use crate::controllers::mesh::rolling::gate::{Gate, Wait};
-use crate::controllers::mesh::rolling::loss;
-use crate::controllers::mesh::rolling::notes::Notes;
-use crate::controllers::mesh::rolling::survey::Member;
-use crate::controllers::mesh::rolling::value_gate::{Risk, ValueGate, ValueSettings};
+use crate::mesh::rolling::gate::{Gate, Wait};
+use crate::mesh::rolling::loss;
+use crate::mesh::rolling::notes::Notes;
+use crate::mesh::rolling::survey::Member;
+use crate::mesh::rolling::value_gate::{Risk, ValueGate, ValueSettings};
 
 /// The state of a mesh whose StatefulSet's controller has seen the latest template.
 pub(super) struct Restart<'a> {

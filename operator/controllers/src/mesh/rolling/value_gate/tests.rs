@@ -1,5 +1,5 @@
 use super::*;
-use crate::controllers::mesh::rolling::testing::{
+use crate::mesh::rolling::testing::{
     Daemon, default_value_settings, down, mesh, ready, starting, terminating, unready, values,
 };
 

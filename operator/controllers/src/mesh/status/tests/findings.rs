@@ -1,7 +1,8 @@
 //! Findings outlast a new leader, whatever their words.
 
+use overlay_api::resource::FindingKind::*;
+
 use super::*;
-use crate::api::FindingKind::*;
 
 const VALUE_TROUBLES: [Trouble; 4] = [Trouble::Full, Trouble::WrongClock, Trouble::SourceUnknown, Trouble::ContentLost];
 

@@ -1,8 +1,8 @@
 //! When missing daemons make a mesh `Degraded`.
 
 use super::*;
-use crate::controllers::mesh::diagnose::Absence::{self, Ordinary, Overdue, Prolonged};
-use crate::controllers::mesh::diagnose::MissingDaemon;
+use crate::mesh::diagnose::Absence::{self, Ordinary, Overdue, Prolonged};
+use crate::mesh::diagnose::MissingDaemon;
 
 /// The status of a mesh of `replicas` whose pods have been diagnosed.
 fn after(

@@ -6,12 +6,12 @@
 use std::time::SystemTime;
 
 use k8s_openapi::api::core::v1::Secret;
+use overlay_api::build::{ClientCredentials, MeshClient, SOCKET_TOKEN};
+use overlay_api::key_secrets::InstallationKeys;
+use overlay_api::trust::{ClientToken, LeafInfo, Lifetime, TrustError};
 
 use super::profile::MeshProfile;
 use super::stored::{Certificate, reusable_certificate, text};
-use crate::build::{ClientCredentials, MeshClient, SOCKET_TOKEN};
-use crate::key_secrets::InstallationKeys;
-use crate::trust::{ClientToken, LeafInfo, Lifetime, TrustError};
 
 /// Valid credentials of one client. No `Debug`: they contain a private key.
 pub(crate) struct ValidClient {

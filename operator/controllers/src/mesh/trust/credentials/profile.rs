@@ -2,10 +2,10 @@
 //!
 //! This is unrelated to `spec.profile` of an OverlayNode.
 
+use overlay_api::build::MeshClient;
 use overlay_protocol::identity::{SpiffeId, TenantId};
 
-use crate::build::MeshClient;
-use crate::controllers::mesh::trust::tls_source::CertificateMode;
+use crate::mesh::trust::tls_source::CertificateMode;
 
 /// The properties of a mesh that go into its certificates and tokens.
 #[derive(Clone, Copy)]

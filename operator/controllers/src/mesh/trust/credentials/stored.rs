@@ -6,11 +6,10 @@
 use std::time::SystemTime;
 
 use k8s_openapi::api::core::v1::Secret;
+use overlay_api::build;
+use overlay_api::key_secrets::InstallationKeys;
+use overlay_api::trust::{Ca, LeafInfo, Lifetime, TrustError, Zeroizing};
 use overlay_protocol::identity::SpiffeId;
-
-use crate::build;
-use crate::key_secrets::InstallationKeys;
-use crate::trust::{Ca, LeafInfo, Lifetime, TrustError, Zeroizing};
 
 /// A certificate with its private key, both as PEM.
 pub(super) struct Certificate {

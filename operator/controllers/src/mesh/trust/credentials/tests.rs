@@ -4,13 +4,13 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use k8s_openapi::ByteString;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use overlay_api::build::MeshClient;
+use overlay_api::key_secrets::{KeyKind, TrustState};
+use overlay_api::resource::Permissions;
+use overlay_api::trust::{CA_LIFETIME, Client, LEAF_LIFETIME, LeafInfo, TOKEN_LIFETIME};
 use overlay_protocol::identity::{SpiffeId, TenantId, TopicFilter};
 
 use super::*;
-use crate::api::Permissions;
-use crate::build::MeshClient;
-use crate::key_secrets::{KeyKind, TrustState};
-use crate::trust::{CA_LIFETIME, Client, LEAF_LIFETIME, LeafInfo, TOKEN_LIFETIME};
 
 const TENANTS: &[TenantId] = &[TenantId(0), TenantId(7)];
 
@@ -230,7 +230,7 @@ fn credentials_of_clients_are_renewed_in_time() {
 fn a_chosen_lifetime_is_renewed_after_a_third_and_ends_with_the_ca() {
     const DAY: u64 = 86_400;
     let fixture = Fixture::new();
-    let node = crate::api::OverlayNode::new("mesh", Default::default());
+    let node = overlay_api::resource::OverlayNode::new("mesh", Default::default());
     let at = |day: u64| fixture.now + Duration::from_secs(day * DAY);
     let ca_end = CA_LIFETIME.as_secs() / DAY;
     let mut secret = None;

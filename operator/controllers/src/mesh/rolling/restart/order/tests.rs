@@ -1,5 +1,5 @@
 use super::*;
-use crate::controllers::mesh::rolling::testing::{
+use crate::mesh::rolling::testing::{
     Daemon, FANOUT, crashed, default_value_settings, down, mesh, on_lost_node, ready, starting, terminating, unready,
     values,
 };

@@ -36,7 +36,7 @@ tier_cores() {
     cargo_test --workspace --exclude overlay-core --lib -- "${unit_tests[@]}"
     cargo_test "${optimised_core[@]}" -- "${unit_tests[@]}"
     # Other compiler flags need a target folder of their own.
-    RUSTFLAGS="--cfg loom" CARGO_TARGET_DIR=$builds/loom cargo_test -p overlay-sync --lib
+    RUSTFLAGS="--cfg loom" CARGO_TARGET_DIR=$builds/loom cargo_test -p overlay-shared-state --lib
 }
 
 tier long-simulations on-demand,release "the simulator's cases that take minutes"

@@ -8,9 +8,9 @@ use clap::{CommandFactory, Parser, Subcommand};
 use overlay_api::resource;
 use overlay_controllers::runtime;
 use overlay_operator::commands::{check, inject, local, token, trust, wait};
-use overlay_service::stderr::{self, print_line};
-use overlay_service::stdout::write_text;
-use overlay_service::{completion, terminal};
+use overlay_process::stderr::{self, print_line};
+use overlay_process::stdout::write_text;
+use overlay_process::{completion, terminal};
 
 /// How long the program waits at its end for the runtime to drop its tasks, which removes their files and children.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -10,8 +10,8 @@ use std::thread;
 use std::time::Duration;
 
 use overlay_protocol::time::Millis;
-use overlay_transport::clock::Clock;
 use overlay_transport::credentials::{KeySet, Keys};
+use overlay_transport::system::clock::Clock;
 use overlay_transport::{
     AcceptError, Connection, HandshakeError, IncomingQuic, IncomingTls, LocalListener, QuicListener, TlsListener,
 };

@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use overlay_core::readiness::ReadinessReport;
-use overlay_service::http::{self, Limits};
+use overlay_process::http::{self, Limits};
 use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::hub::Heartbeat;
 use crate::metrics::{AdminRoute, Metrics, TEXT_FORMAT};
 use crate::reload::RunningConfig;
-use overlay_transport::clock::Clock;
+use overlay_transport::system::clock::Clock;
 
 /// The most connections at the same time. [`overlay_transport::DescriptorLimit`] reserves file descriptors for
 /// them.

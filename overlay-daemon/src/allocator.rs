@@ -8,14 +8,14 @@
 //! Without the feature `jemalloc`, the daemon uses the system's allocator. That saves a first build a tenth of its time.
 //! The ThreadSanitizer needs it too, since it does not see jemalloc's locks and would report reused memory as a race.
 
-use overlay_service::budget::Allocator;
+use overlay_process::budget::Allocator;
 
 /// The allocator that `main.rs` chooses, for the sidecar's budget.
 #[cfg(feature = "jemalloc")]
-pub(crate) const OF_PROGRAM: Allocator =
-    Allocator::Returning { start: || start_background_thread().is_ok(), allocated };
+pub const OF_PROGRAM: Allocator = Allocator::Returning { start: || start_background_thread().is_ok(), allocated };
+/// The allocator that `main.rs` chooses, for the sidecar's budget.
 #[cfg(not(feature = "jemalloc"))]
-pub(crate) const OF_PROGRAM: Allocator = Allocator::Keeping;
+pub const OF_PROGRAM: Allocator = Allocator::Keeping;
 
 #[cfg(feature = "jemalloc")]
 fn allocated() -> Option<u64> {

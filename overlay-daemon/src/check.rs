@@ -4,8 +4,8 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use overlay_client::printable;
+use overlay_process::stdout::write_text;
 use overlay_protocol::config::Peer;
-use overlay_service::stdout::write_text;
 use overlay_transport::credentials::{Keys, KmsError};
 
 use crate::config_file;
@@ -44,7 +44,7 @@ Exit code: 0 valid, 1 not valid, 2 wrong usage.";
 ///
 /// # Errors
 /// Writing failed.
-pub(super) fn check(args: &CheckArgs, unix_ms: u64, out: &mut impl Write, err: &mut impl Write) -> io::Result<bool> {
+pub fn check(args: &CheckArgs, unix_ms: u64, out: &mut impl Write, err: &mut impl Write) -> io::Result<bool> {
     let daemon = config_file::read_daemon(&args.config);
     let peers = args.peers.as_deref().map(|path| (path, config_file::read_peers(path, daemon.as_ref().ok())));
     let mut errors: Vec<String> = daemon.as_ref().err().map(ToString::to_string).into_iter().collect();

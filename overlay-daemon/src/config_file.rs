@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use overlay_protocol::config::{self, ConfigError, DaemonConfig, PeersConfig};
-use overlay_transport::text;
+use overlay_transport::system::text;
 
 /// Maximum size of a configuration file, in bytes.
 const MAX_BYTES: u64 = 1 << 20;

@@ -1,4 +1,4 @@
-//! The shell around `overlay-core`: sockets, TLS, keys, tasks and the admin server. The core decides, and
+//! The daemon's *shell* around `overlay-core`: sockets, TLS, keys, tasks and the admin server. The core decides, and
 //! this crate moves bytes and tells the time.
 //!
 //! **This crate is internal:** any version may change it. Programs use `overlay-client`.
@@ -9,7 +9,7 @@
 //! configurations of [`overlay_transport::credentials`]. Each connection becomes a [`session`] with two tasks:
 //!
 //! ```text
-//! socket ──> reader ──mpsc──> hub (owns the core's Node) ──oneshot──> writer ──> socket
+//! socket ──> reader ──mpsc──> hub (owns the core's Daemon) ──oneshot──> writer ──> socket
 //! ```
 //!
 //! The reader decompresses payloads and verifies capability tokens. The [`hub`] is the only task that makes
@@ -26,7 +26,8 @@
 //!
 //! [`run`] starts and stops all of them. [`runtime`] describes on which threads they run.
 //!
-//! [`cli`] has the commands that use [`overlay_client`]. So does [`sidecar`], which serves applications over HTTP.
+//! The program has two more parts, each a crate. [`overlay_cli`] has the commands that are clients of a mesh, and one of
+//! them starts `overlay-sidecar`. This crate has only the daemon's own commands, [`run`] and [`check`].
 
 pub mod allocator;
 pub mod confine;
@@ -46,8 +47,4 @@ pub mod readiness;
 pub mod reload;
 pub mod admin;
 pub mod run;
-
-pub mod cli;
-
-pub use overlay_service::stderr;
-pub use overlay_sidecar as sidecar;
+pub mod check;

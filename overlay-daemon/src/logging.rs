@@ -5,9 +5,9 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::{Mutex, PoisonError};
 
+use overlay_process::stderr;
 use overlay_protocol::config::{LogFormat, LogLevel, Observability};
-use overlay_service::stderr;
-use overlay_transport::clock::Clock;
+use overlay_transport::system::clock::Clock;
 use prometheus::IntCounter;
 use tracing::callsite::Identifier;
 use tracing::{Event, Metadata, Subscriber};

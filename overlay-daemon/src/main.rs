@@ -1,13 +1,16 @@
-//! The command line of `overlay-daemon`.
+//! The program `overlay-daemon`. It parses the arguments, and runs a daemon or a command of [`overlay_cli`].
 
+use std::io;
 use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
+use overlay_daemon::allocator;
+use overlay_daemon::check::{CheckArgs, check};
 use overlay_daemon::run::{Prepared, RunArgs, run};
 use overlay_daemon::runtime::Runtimes;
-use overlay_daemon::{allocator, cli};
-use overlay_service::{completion, stderr, terminal};
+use overlay_process::{completion, stderr, terminal};
+use overlay_transport::system::clock::Clock;
 
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
@@ -30,7 +33,9 @@ enum Command {
     /// queued, and exits. A second signal ends it at once.
     Run(RunArgs),
     #[command(flatten)]
-    Other(cli::Command),
+    Client(overlay_cli::Command),
+    /// Validate configuration files and print the effective configuration
+    Check(CheckArgs),
     #[command(after_help = completion::help("overlay-daemon"))]
     Completion(completion::Args),
 }
@@ -38,7 +43,8 @@ enum Command {
 fn main() -> ExitCode {
     let code = match terminal::parse_arguments::<Cli>().command {
         Command::Run(args) => daemon(&args),
-        Command::Other(command) => cli::execute(command),
+        Command::Client(command) => client(command),
+        Command::Check(args) => check_files(&args),
         Command::Completion(args) => completion::run(args, Cli::command()),
     };
     stderr::flush();
@@ -63,6 +69,21 @@ fn daemon(args: &RunArgs) -> ExitCode {
     match result.context("cannot start").flatten() {
         Ok(code) => code,
         Err(error) => fail(&format!("{error:#}")),
+    }
+}
+
+fn client(command: overlay_cli::Command) -> ExitCode {
+    if matches!(command, overlay_cli::Command::Sidecar(_)) {
+        allocator::refuse_huge_pages();
+    }
+    overlay_cli::execute(command, allocator::OF_PROGRAM)
+}
+
+fn check_files(args: &CheckArgs) -> ExitCode {
+    match check(args, Clock::start().unix_ms(), &mut io::stdout().lock(), &mut stderr::Escaped) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => fail(&format!("cannot write: {error}")),
     }
 }
 

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use overlay_core::readiness::{Observations, ReadinessReport, ReadinessTracker};
 use overlay_protocol::config::Readiness;
-use overlay_transport::clock::Clock;
 use overlay_transport::credentials::Keys;
+use overlay_transport::system::clock::Clock;
 use overlay_transport::{DescriptorLimit, ProxyHealth};
 use tokio::sync::watch;
 

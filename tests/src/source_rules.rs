@@ -90,18 +90,26 @@ fn no_file_of_the_daemon_allows_an_unbounded_channel() -> Result<()> {
     Ok(())
 }
 
-/// A tree takes up to a hundred times the size of its JSON. So no file of the sidecar that reads JSON may know such a type.
+/// A tree takes up to a hundred times the size of its JSON. So no file of the sidecar or its formats that reads JSON may
+/// know such a type.
 #[test]
 fn the_sidecar_parses_no_json_into_a_tree() -> Result<()> {
-    const FOLDER: &str = "overlay-daemon/sidecar/src";
     let names_tree = |line: &str| {
         let is_tree = line.split(|c: char| !c.is_alphanumeric()).any(|word| matches!(word, "Value" | "Map"));
         (line.contains("serde_json") && is_tree) || line.contains("serde(flatten") || line.contains("serde(untagged")
     };
     // These only write what the sidecar has to say itself.
-    let writers = ["event/render.rs", "format/doubt.rs", "format/json_line.rs", "format/value_json.rs", "framing.rs"];
-    let writers = writers.map(|file| format!("{FOLDER}/{file}"));
-    assert_eq!(without_tests(files_where(FOLDER, names_tree)?), writers);
+    let writers = [
+        "formats/src/doubt.rs",
+        "formats/src/json_line.rs",
+        "formats/src/value_json.rs",
+        "sidecar/src/event/render.rs",
+        "sidecar/src/framing.rs",
+    ];
+    let writers = writers.map(|file| format!("overlay-daemon/{file}"));
+    let mut found = files_where("overlay-daemon/formats", names_tree)?;
+    found.extend(files_where("overlay-daemon/sidecar", names_tree)?);
+    assert_eq!(without_tests(found), writers);
 
     let readers = ["serde_json::from_", "Deserialize", "parse::<Value>", "FromRequest"];
     for writer in writers {
@@ -132,12 +140,15 @@ fn the_daemon_opens_no_socket_for_a_session_itself() -> Result<()> {
         ["TcpListener", "TcpStream", "TcpSocket", "UdpSocket", "UnixListener", "UnixStream", "quinn::Endpoint"];
     let exceptions = [
         "overlay-daemon/src/admin.rs",         // HTTP for probes and metrics
-        "overlay-daemon/src/cli/locate.rs",    // finds the socket of a running daemon
-        "overlay-daemon/src/cli/sidecar.rs",   // probes a sidecar
         "overlay-daemon/src/confine.rs",       // its unit test
         "overlay-daemon/src/run/listeners.rs", // the listener of admin.rs
     ];
     assert_eq!(without_tests(files_with("overlay-daemon/src", &sockets)?), exceptions);
+    let exceptions = [
+        "overlay-daemon/cli/src/locate.rs",  // finds the socket of a running daemon
+        "overlay-daemon/cli/src/sidecar.rs", // probes a sidecar
+    ];
+    assert_eq!(without_tests(files_with("overlay-daemon/cli", &sockets)?), exceptions);
     assert_eq!(files_with("overlay-daemon/protocol", &sockets)?, BTreeSet::new());
     assert_eq!(files_with("overlay-daemon/core", &sockets)?, BTreeSet::new());
     Ok(())

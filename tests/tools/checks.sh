@@ -24,7 +24,7 @@ one_crypto_provider() {
 lean_library() {
     local tree
     tree=$(cargo tree --package overlay-client --edges normal,build --prefix none) || return 1
-    if grep -E '^(axum|hyper|clap|tabwriter|overlay-service|overlay-core)[a-z_-]* v' <<<"$tree" | sort -u; then
+    if grep -E '^(axum|hyper|clap|tabwriter|overlay-process|overlay-core)[a-z_-]* v' <<<"$tree" | sort -u; then
         say "overlay-client depends on these: see cargo tree --package overlay-client --invert NAME"
         return 1
     fi

@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use overlay_formats::content_type::Form;
+use overlay_formats::time::parse_duration;
 use overlay_protocol::config::KeyExchange;
 use overlay_protocol::identity::{SpiffeId, TenantId, Topic, TopicFilter};
 use overlay_sidecar::OctetStream;
-use overlay_sidecar::format::content_type::Form;
-use overlay_sidecar::format::time::parse_duration;
 
 use super::size;
 
@@ -331,7 +331,7 @@ fn address(text: &str) -> Result<String, String> {
 mod tests {
     use clap::Parser;
 
-    use crate::cli::Command;
+    use crate::Command;
 
     #[derive(Debug, Parser)]
     struct Cli {

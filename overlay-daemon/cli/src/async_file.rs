@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use overlay_service::blocking;
+use overlay_process::blocking;
 use rustix::buffer::spare_capacity;
 use rustix::io::retry_on_intr;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};

@@ -5,11 +5,11 @@ use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
-use overlay_service::terminal::escape;
+use overlay_process::stderr;
+use overlay_process::terminal::escape;
 
 use super::error::CliError;
 use super::output_file::{OutputFile, Readers};
-use crate::stderr;
 
 /// An open destination. A file changes only in [`Self::finish`].
 pub(super) struct Destination {

@@ -5,14 +5,13 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use overlay_client::Tls;
+use overlay_formats::time::{duration, rfc3339};
+use overlay_process::expiry::ExpiryWarnings;
+use overlay_process::stderr;
 use overlay_sidecar::CredentialFiles;
-use overlay_sidecar::format::time::{duration, rfc3339};
-use overlay_transport::clock::Clock;
 use overlay_transport::credentials::{CertificateInUse, Validity};
+use overlay_transport::system::clock::Clock;
 use tokio::time::sleep;
-
-use crate::expiry::Warnings;
-use crate::stderr;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -71,7 +70,7 @@ impl PairState {
 #[derive(Default)]
 struct Log {
     validity: Option<Validity>,
-    warnings: Warnings,
+    warnings: ExpiryWarnings,
     has_warned: bool,
 }
 
@@ -84,7 +83,7 @@ impl Log {
         if self.validity != Some(validity) {
             ends_warning = self.has_warned;
             // Counted from the start of the validity, so that a restart doesn't postpone the first warning.
-            let warnings = Warnings::new(not_before_ms, not_after_ms);
+            let warnings = ExpiryWarnings::new(not_before_ms, not_after_ms);
             *self = Self { validity: Some(validity), warnings, has_warned: false };
         }
         if !self.warnings.is_due(not_after_ms, unix_ms) {

@@ -8,17 +8,17 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use overlay_client::printable;
+use overlay_formats::time::{duration, rfc3339};
+use overlay_process::stdout::write_text;
 use overlay_protocol::frame::MAX_TOKEN_BYTES;
 use overlay_protocol::grant::{CLOCK_SKEW_MS, Claims, LOCAL_SUBJECT};
 use overlay_protocol::identity::TopicFilter;
-use overlay_service::stdout::write_text;
-use overlay_sidecar::format::time::{duration, rfc3339};
 use overlay_transport::credentials::{self, KmsError};
-use overlay_transport::text::decode_secret;
+use overlay_transport::system::text::decode_secret;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
-use crate::stderr;
+use overlay_process::stderr;
 
 /// Maximum input that is read, in bytes. A longer token is rejected by its length.
 const MAX_INPUT: u64 = 64 * 1024;

@@ -1,7 +1,7 @@
 //! The option `--json` of `pub` and `value set`, and the hint for content that probably needs it.
 
-use overlay_sidecar::format::content_type::Form;
-use overlay_sidecar::format::readable::Readable;
+use overlay_formats::content_type::Form;
+use overlay_formats::readable::Readable;
 use serde::de::IgnoredAny;
 
 /// The content type that `--json` sets.

@@ -1,16 +1,27 @@
-//! The commands of `overlay-daemon`, except `run`.
+//! The command line: every command of `overlay-daemon` that is a client of a mesh, and `token inspect`. The daemon's own
+//! commands, `run` and `check`, are in `overlay-daemon/src`, with `main.rs`.
 //!
-//! Most connect to a daemon through [`overlay_client`]. `token inspect` and
-//! `check` only read files.
+//! **This crate is internal:** any version may change it. Programs use `overlay-client`.
+//!
+//! | Command | Module |
+//! | --- | --- |
+//! | `pub`, `sub` | `publish`, `subscribe` |
+//! | `value` | `values` |
+//! | `put`, `get`, `has`, `extend`, `list`, `remove` | `objects` |
+//! | `status`, `members` | `status`, `members` |
+//! | `sidecar` | `sidecar`, which starts [`overlay_sidecar`] |
+//! | `token inspect` | `inspect` |
+//!
+//! The other modules serve several commands. They find a daemon and connect to it, read input, and write output.
 
 use std::io;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use overlay_transport::clock::Clock;
-use overlay_transport::restart;
-
-use crate::{allocator, stderr};
+use overlay_process::budget::Allocator;
+use overlay_process::stderr;
+use overlay_transport::system::clock::Clock;
+use overlay_transport::system::restart;
 
 mod size;
 mod args;
@@ -42,13 +53,11 @@ mod members;
 mod sidecar;
 
 mod inspect;
-mod check;
 
 pub use args::{
     KeyExchangePolicy, OutputFormat, PublishArgs, RemoteArgs, SidecarArgs, SocketArgs, StatusArgs, StatusFormat,
     SubscribeArgs, TargetArgs,
 };
-pub use check::CheckArgs;
 use error::CliError;
 pub use inspect::InspectArgs;
 pub use members::MembersArgs;
@@ -100,8 +109,6 @@ pub enum Command {
     /// Look at capability tokens, which 'overlay-operator token' creates
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Validate configuration files and print the effective configuration
-    Check(CheckArgs),
 }
 
 /// The commands of `overlay-daemon token`.
@@ -111,8 +118,8 @@ pub enum TokenCommand {
     Inspect(InspectArgs),
 }
 
-/// Runs a command to its end. Errors go to standard error.
-pub fn execute(command: Command) -> ExitCode {
+/// Runs a command to its end. Errors go to standard error. The sidecar's budget needs the program's `allocator`.
+pub fn execute(command: Command, allocator: Allocator) -> ExitCode {
     match command {
         Command::Pub(args) => run_async(publish::run(*args)),
         Command::Sub(args) => run_async(subscribe::run(*args)),
@@ -125,18 +132,10 @@ pub fn execute(command: Command) -> ExitCode {
         Command::Remove(args) => run_async(objects::remove(*args)),
         Command::Status(args) => run_async(status::run(*args)),
         Command::Members(args) => run_async(members::run(*args)),
-        Command::Sidecar(args) => {
-            allocator::refuse_huge_pages();
-            run_async(sidecar::run(*args))
-        }
+        Command::Sidecar(args) => run_async(sidecar::run(*args, allocator)),
         Command::Token(TokenCommand::Inspect(args)) => {
             let inspected = inspect::inspect(&args, Clock::start().unix_ms(), &mut io::stdout().lock());
             exit_code(inspected.map_err(|error| error.to_string()))
-        }
-        Command::Check(args) => {
-            let unix_ms = Clock::start().unix_ms();
-            let checked = check::check(&args, unix_ms, &mut io::stdout().lock(), &mut stderr::Escaped);
-            exit_code(checked.map_err(|error| format!("cannot write: {error}")))
         }
     }
 }

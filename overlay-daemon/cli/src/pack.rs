@@ -1,8 +1,8 @@
 //! Packs: messages whose payload is a JSON array of separate events. The libraries' publishers send them.
 
 use overlay_client::{Headers, ReceivedMessage};
-use overlay_sidecar::format::content_type::Form;
-use overlay_sidecar::format::readable::Readable;
+use overlay_formats::content_type::Form;
+use overlay_formats::readable::Readable;
 use serde_json::value::RawValue;
 
 /// The libraries compare it exactly, so a type with parameters marks no pack.

@@ -1,7 +1,7 @@
 //! Progress bars on standard error, if that is a terminal.
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
-use overlay_service::terminal::escape;
+use overlay_process::terminal::escape;
 
 pub(super) struct ProgressBars(MultiProgress);
 

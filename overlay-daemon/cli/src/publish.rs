@@ -9,8 +9,9 @@ use std::path::Path;
 use futures::stream::FuturesOrdered;
 use futures::{FutureExt, StreamExt};
 use overlay_client::{Client, OutgoingMessage, PublishError};
+use overlay_formats::readable::json_warning;
+use overlay_process::stderr;
 use overlay_protocol::message::MessageId;
-use overlay_sidecar::format::readable::json_warning;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
 
@@ -21,7 +22,6 @@ use super::connect::connect;
 use super::error::CliError;
 use super::input::{Input, Split};
 use super::json;
-use crate::stderr;
 
 pub(super) async fn run(args: PublishArgs) -> Result<(), CliError> {
     let split = if args.lines { Split::Lines } else { Split::None };

@@ -5,9 +5,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use overlay_client::{Client, ConnectError, Endpoint, FixedToken, Token, TokenFile, UnverifiedClaims};
+use overlay_process::budget::Allocator;
+use overlay_process::stderr;
 use overlay_protocol::identity::SpiffeId;
-use overlay_transport::clock::Clock;
 use overlay_transport::credentials::ClientKeyReader;
+use overlay_transport::system::clock::Clock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -17,7 +19,6 @@ use super::connect::mesh;
 use super::error::CliError;
 use super::expiry_log;
 use super::locate::{TOKEN_NAME, read_token};
-use crate::{allocator, sidecar, stderr};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the files are looked at that the sidecar needs to connect.
@@ -25,7 +26,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The same while one is missing or unusable.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-pub(super) async fn run(args: SidecarArgs) -> Result<(), CliError> {
+pub(super) async fn run(args: SidecarArgs, allocator: Allocator) -> Result<(), CliError> {
     if args.probe {
         return probe(args.listen).await;
     }
@@ -44,19 +45,19 @@ pub(super) async fn run(args: SidecarArgs) -> Result<(), CliError> {
     });
     let expiry_log = expiry_log::run(credentials.clone());
     let SidecarArgs { listen, metrics_listen, octet_stream, max_idempotency_keys, memory_limit, .. } = args;
-    let options = sidecar::Options {
+    let options = overlay_sidecar::Options {
         listen,
         metrics_listen,
         octet_stream,
         max_idempotency_keys,
         memory_limit,
-        allocator: allocator::OF_PROGRAM,
+        allocator,
         credentials,
         pod_token,
     };
     tokio::select! {
         biased;
-        result = sidecar::run(options, client) => {
+        result = overlay_sidecar::run(options, client) => {
             result.map_err(|error| CliError::Failed(format!("{error:#}")))
         }
         never = report_missing_files(&endpoint, &keys, &args.remote) => match never {},

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU64;
 
-use overlay_service::quantity;
+use overlay_process::quantity;
 
 /// Reads a size as a manifest has it, rounded down to bytes. It may also end with `B`, and have `K` for `k`.
 pub(super) fn parse(text: &str) -> Result<u64, &'static str> {

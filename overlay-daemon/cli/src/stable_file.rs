@@ -7,8 +7,8 @@ use std::path::Path;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use overlay_service::blocking;
-use overlay_transport::clock::Clock;
+use overlay_process::blocking;
+use overlay_transport::system::clock::Clock;
 use tokio::io::{AsyncRead, ReadBuf};
 
 use super::async_file::{self, FileReader};

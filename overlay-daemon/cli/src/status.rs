@@ -7,13 +7,13 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use indicatif::HumanBytes;
 use overlay_client::{Rejection, Session, SessionError, printable};
-use overlay_core::node::Volume;
+use overlay_core::daemon::Volume;
+use overlay_formats::time::{duration, rfc3339};
+use overlay_process::stdout::write_text;
 use overlay_protocol::control::{self, Operation};
 use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_protocol::identity::TenantId;
-use overlay_service::stdout::write_text;
-use overlay_sidecar::format::time::{duration, rfc3339};
-use overlay_transport::clock::Clock;
+use overlay_transport::system::clock::Clock;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -30,7 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a report, in bytes.
 const MAX_REPORT: usize = 64 << 20;
 
-/// A daemon's report, as `core/src/node/report.rs` builds it. Members that the table does not show are ignored.
+/// A daemon's report, as `core/src/daemon/report.rs` builds it. Members that the table does not show are ignored.
 #[derive(Debug, Deserialize)]
 struct Report {
     daemon: DaemonReport,
@@ -47,7 +47,7 @@ struct Report {
     sessions: Vec<SessionReport>,
     messages: MessagesReport,
     #[serde(default)]
-    objects: overlay_core::transfer::ObjectStats,
+    objects: overlay_core::objects::ObjectStats,
     #[serde(default)]
     values: overlay_protocol::values::ValueStats,
 }
@@ -380,7 +380,7 @@ fn columns(out: &mut String, headings: &[&str], rows: Vec<Vec<String>>) {
     let headings = headings.iter().map(|heading| (*heading).to_owned()).collect();
     let rows = std::iter::once(headings).chain(rows);
     let rows = rows.map(|row| row.iter().map(|cell| printable(cell)).collect::<Vec<_>>());
-    let _ = writeln!(out, "\n{}", overlay_service::table::align(rows, 2).join("\n"));
+    let _ = writeln!(out, "\n{}", overlay_process::table::align(rows, 2).join("\n"));
 }
 
 /// Says whether the daemon is current, and if not, for how long and why.

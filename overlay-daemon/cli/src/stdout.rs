@@ -2,8 +2,8 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use overlay_service::blocking;
-use overlay_service::terminal::escape;
+use overlay_process::blocking;
+use overlay_process::terminal::escape;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 

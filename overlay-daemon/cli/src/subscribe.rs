@@ -7,11 +7,12 @@ use futures::{Stream, StreamExt, stream};
 use overlay_client::{
     Event, ReceivedMessage, SubscribeError, SubscribeOptions, Subscription, UnverifiedClaims, Update,
 };
+use overlay_formats::doubt::describe;
+use overlay_process::stderr;
 use overlay_protocol::control::MAX_TOPICS;
 use overlay_protocol::counts::Cause;
+use overlay_protocol::doubt::Doubt;
 use overlay_protocol::identity::{SpiffeId, TenantId, TopicFilter, before_foreign_wildcard};
-use overlay_protocol::subscriber::Doubt;
-use overlay_sidecar::format::doubt::describe;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -21,7 +22,6 @@ use super::connect::connect;
 use super::error::CliError;
 use super::output::{self, Format};
 use super::{pack, stdout};
-use crate::stderr;
 
 pub(super) async fn run(args: SubscribeArgs) -> Result<(), CliError> {
     if args.topics.len() > MAX_TOPICS {

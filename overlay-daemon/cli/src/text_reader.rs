@@ -5,7 +5,7 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use overlay_protocol::frame::CHUNK_BYTES;
-use overlay_transport::text::{Decoder, MAX_MARK_BYTES, Part};
+use overlay_transport::system::text::{Decoder, MAX_MARK_BYTES, Part};
 use tokio::io::{AsyncBufRead, AsyncRead};
 use tokio_util::io::{ReaderStream, StreamReader};
 

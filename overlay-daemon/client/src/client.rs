@@ -7,13 +7,13 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::FutureExt;
+use overlay_protocol::client::subscriber::Start;
 use overlay_protocol::config::{KeyExchange, Tls};
 use overlay_protocol::identity::{TenantId, Topic, TopicFilter};
 use overlay_protocol::message::MessageId;
-use overlay_protocol::subscriber::Start;
-use overlay_sync::ByteCounter;
+use overlay_shared_state::ByteCounter;
 use overlay_transport::credentials::{ClientKeyReader, KmsError};
-use overlay_transport::restart::catch_panic;
+use overlay_transport::system::restart::catch_panic;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;

@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-use overlay_protocol::subscriber;
+use overlay_protocol::doubt;
 
 /// Why a subscription may lack messages that were accepted more than 10 s ago. It is displayed as a sentence for people.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Doubt(pub(super) subscriber::Doubt);
+pub struct Doubt(pub(super) doubt::Doubt);
 
 impl Doubt {
     /// The reason as a word: `disconnected`, `isolated`, `partition`, `starting`, `behind` or `unknown_position`.

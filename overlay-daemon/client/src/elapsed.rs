@@ -1,7 +1,7 @@
 //! Time as it passes for the mesh, also while this machine stands still.
 
 use overlay_protocol::time::{Millis, Time};
-use overlay_transport::clock::Clock;
+use overlay_transport::system::clock::Clock;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
 

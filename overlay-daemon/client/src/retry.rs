@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use overlay_transport::backoff::Backoff;
+use overlay_transport::system::backoff::Backoff;
 use tokio::time::sleep;
 
 const MIN_DELAY: Duration = Duration::from_millis(50);

@@ -1,7 +1,7 @@
 //! Daemons on one Kubernetes node or in one zone fail together. This module says which peers may hold the second copy
 //! of a message, a value or an object, and which are preferred for it.
 //!
-//! `node/peers/placement.rs` decides when the own node is excluded, and `gossip/ledger/zones.rs` when the own zone is.
+//! `daemon/peers/placement.rs` decides when the own node is excluded, and `gossip/ledger/zones.rs` when the own zone is.
 
 use overlay_protocol::control::DaemonHello;
 use overlay_protocol::status::Rejection;

@@ -3,7 +3,7 @@
 //! **This crate is internal:** any version may change it. Programs use `overlay-client`.
 //!
 //! Time is a parameter of every method that needs it, and what has to be done is returned as data. The shell in
-//! `overlay-daemon/src` owns the sockets and the clock, and drives [`node::Node`], which uses everything else here.
+//! `overlay-daemon/src` owns the sockets and the clock, and drives [`daemon::Daemon`], which uses everything else here.
 //! So tests run whole meshes in virtual time.
 //!
 //! It builds on `overlay-protocol`, which has what clients need too. These are its modules, in the order in which they
@@ -16,11 +16,11 @@
 //! | [`admission`] | quotas and bottlenecks |
 //! | [`outbox`] | what a session still has to send |
 //! | [`failure_domain`], [`gossip`] | which daemons fail together; messages between daemons |
-//! | [`transfer`] | objects between them |
+//! | [`objects`] | objects between them |
 //! | [`values`] | the current value of each key |
 //! | [`readiness`] | whether the daemon is ready, and whether it sheds writes |
 //! | [`members`] | the mesh as one daemon sees it |
-//! | [`node`] | a whole daemon |
+//! | [`daemon`] | a whole daemon |
 
 #![cfg_attr(test, allow(clippy::single_range_in_vec_init, reason = "tests compare lists of ranges"))]
 
@@ -31,11 +31,11 @@ pub mod admission;
 pub mod outbox;
 pub mod failure_domain;
 pub mod gossip;
-pub mod transfer;
+pub mod objects;
 pub mod values;
 pub mod readiness;
 pub mod members;
-pub mod node;
+pub mod daemon;
 
 #[cfg(test)]
 mod seeds;

@@ -74,19 +74,19 @@ pub struct Observations {
     pub config_error: Option<&'static str>,
     /// Why peers can't be dialed over Tor. The daemon stays ready, since others can be.
     pub proxy_error: Option<String>,
-    /// [`Node::queue_utilization`](crate::node::Node::queue_utilization).
+    /// [`Daemon::queue_utilization`](crate::daemon::Daemon::queue_utilization).
     pub queues_percent: u8,
-    /// [`Node::memory_utilization`](crate::node::Node::memory_utilization).
+    /// [`Daemon::memory_utilization`](crate::daemon::Daemon::memory_utilization).
     pub memory_percent: u8,
     /// How many of the allowed file descriptors are in use, 0 to 100.
     pub descriptors_percent: u8,
-    /// [`Node::ready_peers`](crate::node::Node::ready_peers).
+    /// [`Daemon::ready_peers`](crate::daemon::Daemon::ready_peers).
     pub ready_peers: u32,
     /// Whether any peer is configured.
     pub has_configured_peers: bool,
-    /// [`Node::is_starting`](crate::node::Node::is_starting).
+    /// [`Daemon::is_starting`](crate::daemon::Daemon::is_starting).
     pub is_starting: bool,
-    /// [`Node::lacks_session`](crate::node::Node::lacks_session).
+    /// [`Daemon::lacks_session`](crate::daemon::Daemon::lacks_session).
     pub lacks_session: bool,
     /// Whether SIGTERM has come.
     pub draining: bool,

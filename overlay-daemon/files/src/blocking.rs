@@ -9,5 +9,5 @@ where
     T: Send + 'static,
     E: From<io::Error> + Send + 'static,
 {
-    overlay_service::blocking::run(work).await?
+    overlay_process::blocking::run(work).await?
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use overlay_client::{Change, TopicFilter, ValueError, Values, Watch};
-use overlay_transport::backoff::Backoff;
+use overlay_transport::system::backoff::Backoff;
 use tokio::time::sleep;
 
 use crate::retry::backoff;

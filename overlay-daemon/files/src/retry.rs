@@ -3,7 +3,7 @@
 use std::future::pending;
 use std::time::Duration;
 
-use overlay_transport::backoff::Backoff;
+use overlay_transport::system::backoff::Backoff;
 use tokio::time::{Instant, sleep_until};
 
 /// It is short, since the usual cause is a daemon that is about to get a value.

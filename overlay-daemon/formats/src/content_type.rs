@@ -25,7 +25,7 @@ const TEXT: [&str; 12] = [
 const MAX_BYTES: usize = 4 << 10;
 
 /// The media types of JSON with one value on each line.
-pub(crate) const JSON_LINES: [&str; 3] = ["application/x-ndjson", "application/ndjson", "application/jsonl"];
+pub const JSON_LINES: [&str; 3] = ["application/x-ndjson", "application/ndjson", "application/jsonl"];
 
 /// The form of a payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

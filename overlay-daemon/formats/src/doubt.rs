@@ -1,13 +1,13 @@
 //! How the sidecar and `sub` say whether a subscription or a value is current.
 
-use axum::http::HeaderName;
-use overlay_protocol::subscriber::Doubt;
+use http::HeaderName;
+use overlay_protocol::doubt::Doubt;
 use serde::Serialize;
 
-use crate::format::time::rfc3339;
+use crate::time::rfc3339;
 
 /// The header that says whether the values in a response are current.
-pub(crate) const CURRENT: HeaderName = HeaderName::from_static("overlay-current");
+pub const CURRENT: HeaderName = HeaderName::from_static("overlay-current");
 
 /// The state as JSON. Programs depend on the member names.
 #[derive(Debug, Serialize)]

@@ -12,7 +12,7 @@ const PIECE_BYTES: usize = 8 << 10;
 
 /// What a text is to the line in which it stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Syntax {
+pub enum Syntax {
     /// A value that is JSON already.
     Json,
     /// The content of a string.
@@ -21,12 +21,12 @@ pub(crate) enum Syntax {
 
 impl Syntax {
     /// What stands before and after such a text.
-    pub(crate) fn quote(self) -> &'static str {
+    pub fn quote(self) -> &'static str {
         if self == Self::Text { "\"" } else { "" }
     }
 
     /// Any piece of such a text, as it stands in the line.
-    pub(crate) fn escape(self, piece: &str) -> Cow<'_, str> {
+    pub fn escape(self, piece: &str) -> Cow<'_, str> {
         // The compiler checks many bytes at once only if the loop never ends early.
         let is_plain = |byte: u8| matches!(byte, b' '..=b'~') & (byte != b'"') & (byte != b'\\');
         match self {
@@ -42,7 +42,7 @@ impl Syntax {
     }
 
     /// An upper bound for the length of a text once it is escaped.
-    pub(crate) fn max_escaped_bytes(self, text: &str) -> usize {
+    pub fn max_escaped_bytes(self, text: &str) -> usize {
         let is_text = self == Self::Text;
         let added_bytes = |byte: u8| {
             let is_short = matches!(byte, b'"' | b'\\' | b'\n' | b'\r' | b'\t');
@@ -65,47 +65,50 @@ pub fn to_string(value: &impl Serialize) -> String {
 }
 
 /// Writes an object member by member, with the same result as [`to_string`]. It is faster for plain text.
-pub(crate) struct ObjectWriter<'a> {
+pub struct ObjectWriter<'a> {
     line: &'a mut String,
 }
 
 impl<'a> ObjectWriter<'a> {
     /// Replaces the content of `line`.
-    pub(crate) fn new(line: &'a mut String) -> Self {
+    pub fn new(line: &'a mut String) -> Self {
         line.clear();
         line.push('{');
         Self { line }
     }
 
-    pub(crate) fn text(&mut self, name: &str, text: &str) {
+    /// Adds a member whose value is a string.
+    pub fn text(&mut self, name: &str, text: &str) {
         self.push_name(name);
         self.push(Syntax::Text, text);
     }
 
     /// Adds a member whose value is JSON already.
-    pub(crate) fn json(&mut self, name: &str, json: &str) {
+    pub fn json(&mut self, name: &str, json: &str) {
         self.push_name(name);
         self.push(Syntax::Json, json);
     }
 
-    pub(crate) fn base64(&mut self, name: &str, bytes: &[u8]) {
+    /// Adds a member whose value is these bytes in base64.
+    pub fn base64(&mut self, name: &str, bytes: &[u8]) {
         self.begin(name, Syntax::Text);
         STANDARD.encode_string(bytes, self.line);
         self.line.push('"');
     }
 
     /// Begins a member whose value somebody else writes.
-    pub(crate) fn begin(&mut self, name: &str, syntax: Syntax) {
+    pub fn begin(&mut self, name: &str, syntax: Syntax) {
         self.push_name(name);
         self.line.push_str(syntax.quote());
     }
 
     /// Makes room for so many more bytes. A line that grows step by step is copied, and takes up to twice its length.
-    pub(crate) fn reserve(&mut self, bytes: usize) {
+    pub fn reserve(&mut self, bytes: usize) {
         self.line.reserve_exact(bytes);
     }
 
-    pub(crate) fn value(&mut self, name: &str, value: &Value) {
+    /// Adds a member with any value.
+    pub fn value(&mut self, name: &str, value: &Value) {
         match value {
             Value::String(text) => self.text(name, text),
             other => self.json(name, &other.to_string()),
@@ -113,12 +116,13 @@ impl<'a> ObjectWriter<'a> {
     }
 
     /// Adds the members that another writer has written without finishing. There must be at least one.
-    pub(crate) fn members(&mut self, unfinished: &str) {
+    pub fn members(&mut self, unfinished: &str) {
         self.push_comma();
         self.line.push_str(unfinished.strip_prefix('{').unwrap_or(unfinished));
     }
 
-    pub(crate) fn finish(self) {
+    /// Closes the object.
+    pub fn finish(self) {
         self.line.push('}');
     }
 
@@ -147,7 +151,7 @@ impl<'a> ObjectWriter<'a> {
 }
 
 /// Makes one line of a text that is JSON already.
-pub(crate) fn of_json(mut json: Cow<'_, str>) -> Cow<'_, str> {
+pub fn of_json(mut json: Cow<'_, str>) -> Cow<'_, str> {
     if json.is_ascii() && memchr::memchr2(b'\n', b'\r', json.as_bytes()).is_none() {
         return json;
     }

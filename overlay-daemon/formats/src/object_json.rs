@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use overlay_client::{ObjectInfo, ObjectName};
 use serde::Serialize;
 
-use crate::format::time::rfc3339;
+use crate::time::rfc3339;
 
 /// The members of its JSON.
 #[derive(Debug, Serialize)]

@@ -9,7 +9,7 @@ const MAX_DEPTH: usize = 63;
 const MAX_NUMBER_BYTES: usize = 1_000;
 
 /// The JSON as it was written, if it is portable.
-pub(crate) fn parse(payload: &[u8]) -> Option<&RawValue> {
+pub fn parse(payload: &[u8]) -> Option<&RawValue> {
     let json: &RawValue = serde_json::from_slice(payload).ok()?;
     let mut rest = json.get();
     let mut depth = 0;

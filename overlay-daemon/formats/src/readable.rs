@@ -36,7 +36,7 @@ impl<'a> Readable<'a> {
 }
 
 /// Removes the byte order mark of UTF-8, which .NET writes. A parser of JSON may ignore it (RFC 8259, 8.1).
-pub(crate) fn without_bom(json: &[u8]) -> &[u8] {
+pub fn without_bom(json: &[u8]) -> &[u8] {
     json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json)
 }
 

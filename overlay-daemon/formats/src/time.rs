@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use overlay_process::duration::DurationError;
+pub use overlay_process::duration::parse as parse_duration;
 use overlay_protocol::object::TTL_MS;
-use overlay_service::duration::DurationError;
-pub use overlay_service::duration::parse as parse_duration;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -15,7 +15,7 @@ pub fn rfc3339(unix_ms: u64) -> Option<String> {
 }
 
 /// Parses RFC 3339 into milliseconds since 1970. An earlier time gives 0.
-pub(crate) fn parse_rfc3339(text: &str) -> Option<u64> {
+pub fn parse_rfc3339(text: &str) -> Option<u64> {
     let time = OffsetDateTime::parse(text, &Rfc3339).ok()?;
     Some(u64::try_from(time.unix_timestamp_nanos() / 1_000_000).unwrap_or(0))
 }

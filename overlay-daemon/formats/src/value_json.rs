@@ -5,8 +5,9 @@ use std::io::Write;
 use base64::engine::general_purpose::STANDARD;
 use base64::write::EncoderWriter;
 use encoding_rs::UTF_8;
-use overlay_protocol::values::{Change, Entry, Kind, NEVER, State};
-use overlay_service::excerpt::excerpt;
+use overlay_process::excerpt::excerpt;
+use overlay_protocol::client::values::{Change, State};
+use overlay_protocol::values::{Entry, Kind, NEVER};
 use serde_json::{Value, json};
 
 use super::content_type::Form;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use overlay_transport::threads;
+use overlay_transport::system::threads;
 use tracing::subscriber::NoSubscriber;
 
 use crate::stderr;

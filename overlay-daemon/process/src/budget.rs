@@ -29,7 +29,7 @@ use std::time::Duration;
 use gauge::{Count, Gauge, budget_in};
 pub use heap::Allocator;
 use heap::Heap;
-use overlay_sync::{ByteCounter, CountedBytes};
+use overlay_shared_state::{ByteCounter, CountedBytes};
 pub use shedding::Shed;
 use shedding::Shedding;
 pub use shortage::LIMIT_SETTING;

@@ -361,7 +361,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_budget_answers_short_heads_and_refuses_long_ones() {
-        let budget = Arc::new(Budget::fixed(overlay_sync::ByteCounter::default(), 8 << 20, ()));
+        let budget = Arc::new(Budget::fixed(overlay_shared_state::ByteCounter::default(), 8 << 20, ()));
         let limits = Limits { max_connections: 200, max_head_bytes: 64 << 10, linger: Some(Duration::MAX), ..KEPT };
         let server = Server::start_in(Arc::clone(&budget), limits).await;
         let long_request = |length| format!("GET / HTTP/1.1\r\nconnection: close\r\nx: {}\r\n\r\n", "y".repeat(length));
@@ -384,7 +384,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_beyond_the_budget_makes_way_with_its_answer() {
-        let budget = Arc::new(Budget::fixed(overlay_sync::ByteCounter::default(), 8 << 20, ()));
+        let budget = Arc::new(Budget::fixed(overlay_shared_state::ByteCounter::default(), 8 << 20, ()));
         let server = Server::start_in(Arc::clone(&budget), KEPT).await;
         let _others = budget.count(8 << 20);
         let mut stream = server.send(REQUEST).await;

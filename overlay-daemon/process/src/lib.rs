@@ -1,9 +1,14 @@
-//! What `overlay-daemon` and `overlay-operator` both need as programs. No library depends on it.
+//! What a process of `overlay-daemon` or `overlay-operator` needs, whatever its job. No library depends on it.
 //!
-//! As services, they have an HTTP server with limits on connections, time and sizes ([`http`]), a [`budget`] of memory,
-//! [`signals`] and [`blocking`] calls. Their commands read a [`duration`] or a [`quantity`], format a [`table`], quote an
-//! [`excerpt`] of wrong input, and write with [`stdout`] and [`stderr`], which protect the [`terminal`]. Shells get
-//! [`completion`].
+//! | Modules | Subject |
+//! | --- | --- |
+//! | [`signals`], [`blocking`] | Signals, and calls that block |
+//! | [`budget`] | A memory budget that follows the container's limit |
+//! | [`http`] | An HTTP server with limits on connections, time and sizes |
+//! | [`duration`], [`quantity`], [`completion`] | Arguments, and their completion in shells |
+//! | [`stdout`], [`stderr`], [`terminal`] | Output, escaped so that it cannot control a terminal |
+//! | [`table`], [`excerpt`] | Tables, and quotations of wrong input |
+//! | [`expiry`] | When to warn that credentials expire |
 //!
 //! **This crate is internal:** any version may change it. Programs use `overlay-client`.
 
@@ -12,6 +17,7 @@ pub mod budget;
 pub mod completion;
 pub mod duration;
 pub mod excerpt;
+pub mod expiry;
 pub mod http;
 pub mod quantity;
 pub mod signals;

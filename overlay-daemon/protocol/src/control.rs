@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::counts::Counts;
 use crate::frame::MAX_FRAME_BYTES;
 use crate::identity::{Incarnation, Topic, TopicFilter};
-use crate::limits::MAX_NAME_BYTES;
+use crate::limits::{MAX_NAME_BYTES, MAX_NODE_BYTES, MAX_ZONE_BYTES};
 use crate::message::{MessageId, PublisherNonce};
 use crate::object::ObjectName;
 use crate::record::{MIN_CLIENT_VERSION, MIN_DAEMON_VERSION};
@@ -29,11 +29,6 @@ pub const MAX_TOPICS: usize = 64;
 /// Milliseconds that a START may take to arrive. The daemon counts `since_ms` back from then, so a client that resumes
 /// asks for this much more than it may have missed. A daemon that lacks no more than this reports no gap.
 pub const START_DELAY_MS: u64 = 2_000;
-
-/// Bytes of [`DaemonHello::node`], at most: as many as the name of a node in Kubernetes.
-pub const MAX_NODE_BYTES: usize = 253;
-/// The longest label of a zone, as for any label's value in Kubernetes.
-pub const MAX_ZONE_BYTES: usize = 63;
 
 /// The answer to a program whose records this version no longer speaks.
 pub const TOO_OLD: Rejection =

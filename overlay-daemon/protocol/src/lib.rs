@@ -9,16 +9,15 @@
 //! | modules | what they have |
 //! | --- | --- |
 //! | [`time`], [`identity`], [`transport`], [`status`], [`counts`] | values that all others use |
-//! | [`frame`], [`limits`], [`codec`], [`message`], [`object`], [`control`], [`record`], [`compress`] | OAP/1: frames, and what is in their payloads |
+//! | [`frame`], [`limits`], [`codec`], [`message`], [`object`], [`record`], [`control`], [`compress`] | OAP/1: frames, and what is in their payloads |
 //! | [`grant`], [`application`] | what a capability token allows; the names of applications |
 //! | [`footprint`] | the memory that a record takes |
 //! | [`config`] | configuration files |
 //! | [`token_bucket`], [`backoff`], [`flood`], [`quic_window`] | rates and windows |
-//! | [`freshness`], [`session`] | one session: its pings and its streams |
+//! | [`freshness`], [`doubt`], [`session`] | one session: its pings, whether its client is current, and its streams |
 //! | [`topology`] | which daemons are peers |
-//! | [`subscriber`] | the client's end of a subscription: positions, repeats, gaps, and whether it is current |
-//! | [`feeds`] | how a sidecar shares subscriptions among applications |
-//! | [`values`] | the entries of the key-value store, and a client's copy of them |
+//! | [`values`] | the entries of the key-value store, and their records |
+//! | [`client`] | the state machines of clients |
 
 pub mod time;
 pub mod identity;
@@ -31,8 +30,8 @@ pub mod limits;
 pub mod codec;
 pub mod message;
 pub mod object;
-pub mod control;
 pub mod record;
+pub mod control;
 pub mod compress;
 
 pub mod grant;
@@ -46,8 +45,8 @@ pub mod flood;
 pub mod quic_window;
 
 pub mod freshness;
+pub mod doubt;
 pub mod session;
 pub mod topology;
-pub mod subscriber;
-pub mod feeds;
 pub mod values;
+pub mod client;

@@ -6,6 +6,10 @@ use crate::frame::MAX_MESSAGE_BYTES;
 pub const MAX_PEERS: usize = 64;
 /// The maximum length of a daemon's name.
 pub(crate) const MAX_NAME_BYTES: usize = 63;
+/// The longest label of a daemon's machine, as for the name of a node in Kubernetes.
+pub const MAX_NODE_BYTES: usize = 253;
+/// The longest label of a zone, as for any label's value in Kubernetes.
+pub const MAX_ZONE_BYTES: usize = 63;
 /// Bytes in one lane, at most, whatever its depth: eight messages of maximum size. Limited by frames
 /// alone, a slow reader could pin 64 MiB of chunks.
 pub const MAX_LANE_BYTES: usize = 8 * MAX_MESSAGE_BYTES;

@@ -1,5 +1,5 @@
 //! The state machine of one session (C-3) and its table of streams. It decides which frames are legal; what
-//! a legal frame does is up to the daemon's `Node`. An illegal frame changes nothing.
+//! a legal frame does is up to the core's `Daemon`. An illegal frame changes nothing.
 //!
 //! The order of calls, on each side:
 //!

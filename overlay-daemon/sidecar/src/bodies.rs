@@ -7,9 +7,9 @@ use axum::extract::{FromRequest, Request};
 use axum::http::header::CONTENT_ENCODING;
 use axum::http::{HeaderMap, StatusCode};
 use futures::TryStreamExt;
+use overlay_process::budget::{Budget, Priority};
 use overlay_protocol::frame::MAX_MESSAGE_BYTES;
-use overlay_service::budget::{Budget, Priority};
-use overlay_sync::CountedBytes;
+use overlay_shared_state::CountedBytes;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use overlay_client::{Client, Values};
-use overlay_service::budget::{self, Budget, Limits, TOLERATED_OVERDRAFT};
-use overlay_sync::ByteCounter;
+use overlay_process::budget::{self, Budget, Limits, TOLERATED_OVERDRAFT};
+use overlay_shared_state::ByteCounter;
 use tokio::time::Instant;
 
 use super::feed::OpenFeeds;

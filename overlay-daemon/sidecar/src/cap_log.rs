@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use overlay_client::{Client, Rejection};
-use overlay_service::stderr;
+use overlay_process::stderr;
 use tokio::time::Instant;
 
 /// How long one cap holds requests back in all before that is logged. A cap is meant to smooth a short burst.

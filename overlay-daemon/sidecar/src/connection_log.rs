@@ -6,7 +6,7 @@ use std::time::Duration;
 use overlay_client::{Client, FailedAttempt};
 use tokio::time::Instant;
 
-use overlay_service::stderr;
+use overlay_process::stderr;
 
 /// How long attempts fail before that is logged. One may meet a daemon that stops, or that lacks a new configuration.
 const WARN_AFTER: Duration = Duration::from_secs(5);

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use overlay_client::{Tls, TokenFile, UnverifiedClaims};
-use overlay_transport::clock::Clock;
 use overlay_transport::credentials::{CertificateInUse, ClientKeyReader, Validity};
+use overlay_transport::system::clock::Clock;
 
 /// The files of a client that expire.
 #[derive(Clone, Debug)]

@@ -4,16 +4,17 @@ use std::io::Write;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use overlay_protocol::subscriber::{Doubt, Position};
+use overlay_formats::content_type::{JSON_LINES, essence};
+use overlay_formats::doubt::State;
+use overlay_formats::json_line;
+use overlay_protocol::client::subscriber::Position;
+use overlay_protocol::doubt::Doubt;
 use serde_json::{Value, json};
 
 use super::chunks::Chunks;
 use super::event::{self, Line, Notice, POSITION, Unescaped};
 use super::feed::Item;
 use super::problem::Problem;
-use crate::format::content_type::{JSON_LINES, essence};
-use crate::format::doubt::State;
-use crate::format::json_line;
 
 const EVENT_STREAM: &str = "text/event-stream";
 const JSON: &str = "application/json";

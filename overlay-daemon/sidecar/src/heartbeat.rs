@@ -3,12 +3,12 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use overlay_service::excerpt::excerpt;
+use overlay_formats::time::parse_duration;
+use overlay_process::excerpt::excerpt;
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use super::problem::Problem;
-use crate::format::time::parse_duration;
 
 /// Without an event for this long, a client gets a heartbeat, unless it asks for a shorter time.
 const LONGEST_INTERVAL: Duration = Duration::from_secs(15);

@@ -12,7 +12,7 @@ use futures::FutureExt;
 use futures::future::Shared;
 use lru::LruCache;
 use overlay_client::{PublishError, Receipt, Topic};
-use overlay_sync::{ByteCounter, CountedBytes};
+use overlay_shared_state::{ByteCounter, CountedBytes};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 

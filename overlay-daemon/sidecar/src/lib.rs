@@ -26,16 +26,14 @@ use std::time::Duration;
 use anyhow::Context;
 use futures::future::{OptionFuture, join};
 use overlay_client::{Client, TokenFile};
-use overlay_service::budget::{Allocator, Budget};
-use overlay_service::http::{self, Limits, WhenFull};
-use overlay_service::signals::{Signals, TERMINATION};
-use overlay_sync::ByteCounter;
+use overlay_process::budget::{Allocator, Budget};
+use overlay_process::http::{self, Limits, WhenFull};
+use overlay_process::signals::{Signals, TERMINATION};
+use overlay_shared_state::ByteCounter;
 use overlay_transport::DescriptorLimit;
 use overlay_transport::listen;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-
-pub mod format;
 
 mod problem;
 mod memory;
@@ -169,9 +167,9 @@ pub async fn run(options: Options, client: Client) -> anyhow::Result<()> {
     let bind = |address| listen::tcp(address).with_context(|| format!("cannot listen on {address} (--metrics-listen)"));
     let metrics_listener = metrics_listen.map(bind).transpose()?;
     if let Some(listener) = &metrics_listener {
-        overlay_service::stderr::print_line(format_args!("metrics on http://{}/metrics", listener.local_addr()?));
+        overlay_process::stderr::print_line(format_args!("metrics on http://{}/metrics", listener.local_addr()?));
     }
-    overlay_service::stderr::print_line(format_args!("listening on http://{}", listener.local_addr()?));
+    overlay_process::stderr::print_line(format_args!("listening on http://{}", listener.local_addr()?));
     let cancel = CancellationToken::new();
     let drained = CancellationToken::new();
     let metrics = Arc::new(Metrics::new()?);

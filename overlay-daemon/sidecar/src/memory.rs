@@ -34,10 +34,10 @@ use axum::extract::Request;
 use axum::http::{HeaderValue, StatusCode};
 use futures::FutureExt;
 pub(super) use overlay_client::SESSION_BYTES;
+use overlay_process::budget::{Budget, LIMIT_SETTING, Priority, Shed};
+use overlay_process::http::{HYPER_BUFFER_BYTES, RECEIVE_BUFFER_BYTES, SERVED_BYTES, SPARES};
 use overlay_protocol::footprint;
-use overlay_service::budget::{Budget, LIMIT_SETTING, Priority, Shed};
-use overlay_service::http::{HYPER_BUFFER_BYTES, RECEIVE_BUFFER_BYTES, SERVED_BYTES, SPARES};
-use overlay_sync::{ByteCounter, CountedBytes};
+use overlay_shared_state::{ByteCounter, CountedBytes};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::problem::Problem;

@@ -10,9 +10,10 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::Response;
 use axum::routing::get;
 use overlay_client::Client;
+use overlay_formats::doubt::CURRENT;
+use overlay_process::budget::Budget;
+use overlay_process::stderr;
 use overlay_protocol::counts::Cause;
-use overlay_service::budget::Budget;
-use overlay_service::stderr;
 use prometheus::core::Collector;
 use prometheus::{
     Error, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
@@ -20,7 +21,6 @@ use prometheus::{
 
 use super::credentials::CredentialFiles;
 use super::feed::Item;
-use crate::format::doubt::CURRENT;
 use crate::session_health::Monitor;
 
 /// The beginning of a path, and its label `route`. Other requests are not counted.

@@ -9,9 +9,9 @@ use axum::BoxError;
 use bytes::Bytes;
 use futures::{Stream, stream};
 use overlay_client::{ObjectError, ObjectReader};
+use overlay_process::budget::{Budget, Priority};
 use overlay_protocol::object::{PIECE_BYTES, WINDOW_PIECES};
-use overlay_service::budget::{Budget, Priority};
-use overlay_sync::{ByteCounter, CountedBytes};
+use overlay_shared_state::{ByteCounter, CountedBytes};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 

@@ -15,7 +15,10 @@ use futures::{TryFutureExt, TryStreamExt};
 use headers::{ETag, HeaderMapExt, IfMatch, IfNoneMatch, IfRange};
 use http_range_header::{RangeUnsatisfiableError, parse_range_header};
 use overlay_client::{ObjectError, ObjectInfo, ObjectName, ObjectReader, Objects, PutOptions};
-use overlay_service::excerpt::excerpt;
+use overlay_formats::content_type::Form;
+use overlay_formats::object_json::ObjectJson;
+use overlay_formats::time::parse_ttl;
+use overlay_process::excerpt::excerpt;
 use tokio::time::timeout;
 use tokio_util::io::StreamReader;
 
@@ -24,9 +27,6 @@ use super::digest::{self, Mismatch};
 use super::object_turns::{MAX_TURNS, Turn};
 use super::problem::Problem;
 use super::{Sidecar, bodies, memory};
-use crate::format::content_type::Form;
-use crate::format::object_json::ObjectJson;
-use crate::format::time::parse_ttl;
 
 /// How long a request waits for its turn, and for a daemon.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use overlay_service::budget::Budget;
-use overlay_sync::ByteCounter;
+use overlay_process::budget::Budget;
+use overlay_shared_state::ByteCounter;
 use tokio::sync::Semaphore;
 
 use super::memory::guarded;

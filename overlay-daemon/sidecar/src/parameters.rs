@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use axum::http::HeaderMap;
 use overlay_client::TopicFilter;
-use overlay_protocol::feeds::Topics;
-use overlay_protocol::subscriber::{Position, PositionError, Start};
-use overlay_service::excerpt::excerpt;
+use overlay_formats::time::parse_duration;
+use overlay_process::excerpt::excerpt;
+use overlay_protocol::client::feeds::Topics;
+use overlay_protocol::client::subscriber::{Position, PositionError, Start};
 use percent_encoding::percent_decode;
 
 use super::heartbeat::parse_interval;
 use super::problem::Problem;
-use crate::format::time::parse_duration;
 
 const MAX_TOPICS: usize = 65_536;
 /// What a topic takes besides its text, while a list of them becomes a set.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use overlay_client::{TokenFile, TopicFilter, decode_claims};
-use overlay_protocol::feeds::Topics;
+use overlay_protocol::client::feeds::Topics;
 use overlay_protocol::grant::Claims;
 use tokio::time::{Instant, sleep};
 

@@ -7,8 +7,8 @@ use axum::http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use overlay_client::{ObjectError, PublishError, Rejection, SessionError, SubscribeError, ValueError};
+use overlay_process::excerpt::excerpt;
 use overlay_protocol::grant::OTHER_SUBJECT;
-use overlay_service::excerpt::excerpt;
 use serde::Serialize;
 
 const MEDIA_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");

@@ -7,9 +7,9 @@ use axum::Json;
 use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, StatusCode};
 use overlay_client::{Client, PublishError, Reservation};
+use overlay_process::budget::Priority;
+use overlay_process::excerpt::excerpt;
 use overlay_protocol::identity::Topic;
-use overlay_service::budget::Priority;
-use overlay_service::excerpt::excerpt;
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
 

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use overlay_formats::doubt::describe;
+use overlay_process::stderr;
 use overlay_protocol::counts::Cause;
-use overlay_protocol::subscriber::Doubt;
+use overlay_protocol::doubt::Doubt;
 
 use super::metrics::Metrics;
 use super::problem::Problem;
-use crate::format::doubt::describe;
-use overlay_service::stderr;
 
 /// What one subscription counts as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

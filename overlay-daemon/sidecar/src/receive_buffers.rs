@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use overlay_service::budget::Budget;
-use overlay_sync::CountedBytes;
+use overlay_process::budget::Budget;
+use overlay_shared_state::CountedBytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The buffer of most sessions.
@@ -81,7 +81,7 @@ impl ReceiveBuffers {
 
 #[cfg(test)]
 mod tests {
-    use overlay_sync::ByteCounter;
+    use overlay_shared_state::ByteCounter;
 
     use super::*;
 

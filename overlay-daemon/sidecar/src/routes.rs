@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Router, middleware};
 use overlay_client::ValueError;
-use overlay_service::http::{Routed, Routes, Shortcut};
+use overlay_process::http::{Routed, Routes, Shortcut};
 use percent_encoding::percent_decode_str;
 use tokio::task::yield_now;
 use tokio::time::Instant;

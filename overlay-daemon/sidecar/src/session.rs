@@ -9,8 +9,8 @@ use axum::http::header::{CONNECTION, UPGRADE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use overlay_client::TUNNEL_PROTOCOL;
-use overlay_service::budget::{Budget, Priority};
-use overlay_service::http::Tunnel;
+use overlay_process::budget::{Budget, Priority};
+use overlay_process::http::Tunnel;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -87,7 +87,7 @@ fn evict_for_buffer(budget: &Budget, buffer_bytes: usize) -> Result<(), Problem>
 
 #[cfg(test)]
 mod tests {
-    use overlay_sync::ByteCounter;
+    use overlay_shared_state::ByteCounter;
 
     use super::*;
     use crate::receive_buffers::MAX_LARGE_BYTES;

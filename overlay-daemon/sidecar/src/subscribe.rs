@@ -9,7 +9,7 @@ use axum::http::header::ACCEPT;
 use axum::http::{HeaderMap, Method};
 use axum::response::{IntoResponse, Response};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use overlay_sync::CountedBytes;
+use overlay_shared_state::CountedBytes;
 use tokio::task::yield_now;
 
 use super::Sidecar;

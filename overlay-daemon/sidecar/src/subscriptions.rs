@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use overlay_client::TopicFilter;
-use overlay_service::budget::{Budget, Priority};
-use overlay_sync::{ByteCounter, CountedBytes};
+use overlay_process::budget::{Budget, Priority};
+use overlay_shared_state::{ByteCounter, CountedBytes};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 

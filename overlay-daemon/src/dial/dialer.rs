@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_core::node::ConnectionProblem;
+use overlay_core::daemon::ConnectionProblem;
 use overlay_protocol::config::{Peer, PeerIndex};
 use overlay_protocol::identity::SpiffeId;
 use overlay_protocol::status::Reason;
 use overlay_protocol::transport::Transport;
 use overlay_transport::credentials::{KeySet, Keys, QuicKeys};
-use overlay_transport::restart::{self, catch_panic};
+use overlay_transport::system::restart::{self, catch_panic};
 use overlay_transport::{
     CircuitIsolation, Connection, DialError, ProxyHealth, QuicEndpoints, TorRoute, dial, dial_quic, dial_tor,
 };
@@ -220,7 +220,7 @@ async fn next_step(
 
 #[cfg(test)]
 mod tests {
-    use overlay_transport::clock::Clock;
+    use overlay_transport::system::clock::Clock;
 
     use super::*;
 

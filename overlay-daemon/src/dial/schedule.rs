@@ -7,8 +7,8 @@ use tokio::sync::watch;
 use tokio::sync::watch::error::RecvError;
 use tokio::time::{Instant, sleep_until};
 
-use overlay_transport::backoff::Backoff;
-use overlay_transport::clock::Clock;
+use overlay_transport::system::backoff::Backoff;
+use overlay_transport::system::clock::Clock;
 
 /// The first pause after a failure. Pauses double up to [`MAX_PAUSE`]. Jitter makes them up to twice as
 /// long, so that the daemons of a mesh do not dial at the same time.

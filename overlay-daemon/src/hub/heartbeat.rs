@@ -12,7 +12,7 @@ const STALL_MS: u64 = 120_000;
 pub struct Heartbeat {
     /// When it was published.
     pub at: Millis,
-    /// The utilization of queues, in percent: see [`overlay_core::node::Node::queue_utilization`].
+    /// The utilization of queues, in percent: see [`overlay_core::daemon::Daemon::queue_utilization`].
     pub queue_utilization: u8,
     /// The utilization of the memory budget, in percent.
     pub memory_utilization: u8,
@@ -20,9 +20,9 @@ pub struct Heartbeat {
     pub ready_peers: u32,
     /// Whether any peer is configured.
     pub has_configured_peers: bool,
-    /// [`overlay_core::node::Node::is_starting`].
+    /// [`overlay_core::daemon::Daemon::is_starting`].
     pub is_starting: bool,
-    /// [`overlay_core::node::Node::lacks_session`].
+    /// [`overlay_core::daemon::Daemon::lacks_session`].
     pub lacks_session: bool,
     /// The drain has begun, and no queue holds a message.
     pub is_drained: bool,
@@ -31,7 +31,7 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// When the next heartbeat is due, if the last was published `at`. An idle hub waits for the node's tick, which
+    /// When the next heartbeat is due, if the last was published `at`. An idle hub waits for the core's tick, which
     /// wakes the hub anyway.
     pub(super) fn due_after(at: Millis, has_activity: bool) -> Millis {
         if has_activity { at.after(INTERVAL_MS).min(at.next_tick()) } else { at.next_tick() }

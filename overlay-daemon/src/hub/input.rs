@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use overlay_core::node::{ConnectionProblem, CredentialExpiry, NewSession, SessionId};
+use overlay_core::daemon::{ConnectionProblem, CredentialExpiry, NewSession, SessionId};
+use overlay_core::objects::{Command, Naming, ObjectStats};
 use overlay_core::readiness::{ReadinessReport, Shedding};
-use overlay_core::transfer::{Command, Naming, ObjectStats};
 use overlay_protocol::config::{DaemonConfig, PeerIndex, PeerTable};
 use overlay_protocol::frame::Frame;
 use overlay_protocol::grant::{Grant, PeerToken, TokenKey};
 use overlay_protocol::status::{Rejection, Status};
-use overlay_sync::{CountedBytes, ReadControl};
+use overlay_shared_state::{CountedBytes, ReadControl};
 use overlay_transport::credentials::KeyExchangeGroup;
 use prometheus::IntGauge;
 use tokio::sync::{Notify, oneshot, watch};
@@ -50,7 +50,7 @@ pub enum Input {
         received: Instant,
         /// The frame's memory, released when this is dropped.
         memory: CountedBytes,
-        /// Whether the frame may change how many bytes of uploads the node awaits.
+        /// Whether the frame may change how many bytes of uploads the core awaits.
         is_uploading: bool,
     },
     /// A frame was read whose payload could not be decompressed. It has no payload.

@@ -1,5 +1,5 @@
-//! The hub: the task that owns the core's [`Node`]. It passes events to the node, and carries out what
-//! the node decides. It never waits for a session, so that a slow one delays nobody else.
+//! The hub: the task that owns the core's [`Daemon`]. It passes events to the core, and carries out what
+//! the core decides. It never waits for a session, so that a slow one delays nobody else.
 //!
 //! | Channel | From | Carries |
 //! | --- | --- | --- |
@@ -7,7 +7,7 @@
 //! | [`Hub::idle_writers`] | writers | that a writer has sent its batch and needs another |
 //! | [`Hub::readiness`] | the readiness monitor | whether to shed writes |
 //! | [`BatchSender`] | the hub | the next [`Batch`] of one writer |
-//! | [`overlay_sync::ReadControl`] | the hub | whether and when one reader may read |
+//! | [`overlay_shared_state::ReadControl`] | the hub | whether and when one reader may read |
 //! | [`Hub::objects`] | the hub | what happens on the streams of objects |
 //! | [`Hub::heartbeat`] | the hub | its state, for readiness and the drain |
 
@@ -17,12 +17,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError};
 
-use overlay_core::node::{Node, SessionId};
-use overlay_core::transfer;
+use overlay_core::daemon::{Daemon, SessionId};
+use overlay_core::objects;
 use overlay_protocol::time::Millis;
-use overlay_sync::ByteCounter;
+use overlay_shared_state::ByteCounter;
 use overlay_transport::WindowMemory;
-use overlay_transport::clock::Clock;
+use overlay_transport::system::clock::Clock;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;
@@ -48,16 +48,16 @@ const MAX_INPUTS_PER_TURN: usize = QUEUE_CAPACITY;
 /// The hub before it runs.
 pub struct Hub {
     /// The state machine of the daemon.
-    pub node: Node,
+    pub daemon: Daemon,
     /// The daemon's clock.
     pub clock: Clock,
     /// Counts requests, rejections and gossip.
     pub metrics: Arc<Metrics>,
     /// The memory of all read buffers, and of frames in [`Self::inputs`].
     pub read_bytes: ByteCounter,
-    /// How much of that clients may leave unread. The hub keeps it at what the node has memory for.
+    /// How much of that clients may leave unread. The hub keeps it at what the core has memory for.
     pub max_unread_bytes: Arc<AtomicU64>,
-    /// The memory from which QUIC's windows grow. The hub keeps it at what the node can spare.
+    /// The memory from which QUIC's windows grow. The hub keeps it at what the core can spare.
     pub window_memory: WindowMemory,
     /// The configured peers.
     pub peers: Peers,
@@ -68,8 +68,8 @@ pub struct Hub {
     /// The daemon's readiness. A channel of its own, so that a client that fills [`Self::inputs`] cannot
     /// keep the hub from shedding writes.
     pub readiness: watch::Receiver<ReadinessState>,
-    /// The worker for objects. What it has no room for waits in the node.
-    pub objects: SyncSender<Vec<transfer::Event>>,
+    /// The worker for objects. What it has no room for waits in the core.
+    pub objects: SyncSender<Vec<objects::Event>>,
     /// The hub's state.
     pub heartbeat: watch::Sender<Heartbeat>,
 }
@@ -82,7 +82,7 @@ impl Hub {
 
     async fn run_turns(self) {
         let Self {
-            node,
+            daemon,
             clock,
             metrics,
             read_bytes,
@@ -95,7 +95,7 @@ impl Hub {
             objects,
             heartbeat,
         } = self;
-        let mut state = HubState::new(node, clock, metrics, peers, heartbeat);
+        let mut state = HubState::new(daemon, clock, metrics, peers, heartbeat);
         let mut object_events = Vec::new();
         let mut wake_at = clock.now();
         let mut timer = pin!(sleep_until(clock.instant_at(wake_at)));
@@ -137,7 +137,7 @@ impl Hub {
             {
                 object_events = events;
             }
-            // Other threads can keep the channels full, and the node may have more to do at once. Sessions on this thread
+            // Other threads can keep the channels full, and the core may have more to do at once. Sessions on this thread
             // need their turn too.
             if !inputs.is_empty() || !idle_writers.is_empty() || next_turn == Millis::AT_ONCE {
                 tokio::task::yield_now().await;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use overlay_core::node::PeerProblem;
+use overlay_core::daemon::PeerProblem;
 use overlay_protocol::counts::Cause;
 use overlay_protocol::time::Millis;
 
@@ -42,7 +42,7 @@ pub(super) struct Outages {
 }
 
 impl Outages {
-    /// Logs a problem with a peer. The node reports each kind once, until the peer is ready again.
+    /// Logs a problem with a peer. The core reports each kind once, until the peer is ready again.
     pub(super) fn handle_problem(&mut self, peer: &str, problem: &PeerProblem, now: Millis) {
         let reason = problem.to_string();
         match problem {

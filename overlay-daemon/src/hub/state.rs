@@ -1,33 +1,33 @@
-//! Connects the [`Node`], which decides everything but performs no I/O, to the tasks that read and write sockets.
+//! Connects the [`Daemon`], which decides everything but performs no I/O, to the tasks that read and write sockets.
 //!
 //! A write to a socket for each frame would be slow, and waiting for one socket would delay all other sessions. So the
 //! hub works in *turns*, and never waits within a turn:
 //!
 //! 1. [`HubState::begin_turn`] reads the clock once for the whole turn.
-//! 2. The `handle_*` methods pass the waiting inputs to the node.
-//! 3. [`HubState::finish_turn`] hands a batch of frames to each idle writer, and carries out the node's other outputs.
+//! 2. The `handle_*` methods pass the waiting inputs to the core.
+//! 3. [`HubState::finish_turn`] hands a batch of frames to each idle writer, and carries out the core's other outputs.
 //!
 //! For example, ten small messages for one subscriber arrive in a turn. If the subscriber's writer task is idle, it
-//! gets them as one batch. If the writer is still sending, the messages stay in the node until the writer is done.
+//! gets them as one batch. If the writer is still sending, the messages stay in the core until the writer is done.
 //!
-//! Other tasks can't read the node. So the hub regularly publishes a [`Heartbeat`], a snapshot of the node's state for
+//! Other tasks can't read the core. So the hub regularly publishes a [`Heartbeat`], a snapshot of the core's state for
 //! the readiness monitor and the drain, and updates the metrics.
 //!
 //! Each session has a *reader* task, which sends its frames to the hub as `Input`s, and a *writer* task. A session is
-//! *established* once the node has accepted its first request, HELLO.
+//! *established* once the core has accepted its first request, HELLO.
 
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::Arc;
 
 use foldhash::fast::RandomState;
-use overlay_core::node::{ApplicationStats, Arrival, Node, Output, SessionId};
+use overlay_core::daemon::{ApplicationStats, Arrival, Daemon, Output, SessionId};
 use overlay_protocol::config::PeerIndex;
 use overlay_protocol::frame::AppProto;
 use overlay_protocol::time::{Millis, Time};
-use overlay_sync::ReadControl;
-use overlay_transport::clock::Clock;
+use overlay_shared_state::ReadControl;
 use overlay_transport::credentials::KeyExchangeGroup;
+use overlay_transport::system::clock::Clock;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -51,9 +51,9 @@ struct SessionHandle {
     active: Option<ActiveSession>,
 }
 
-/// The node, and the channels and metrics that its outputs go to.
+/// The core, and the channels and metrics that its outputs go to.
 pub(super) struct HubState {
-    node: Node,
+    daemon: Daemon,
     clock: Clock,
     /// The moment from which [`Arrival::received_at`] counts.
     clock_origin: Instant,
@@ -77,14 +77,14 @@ pub(super) struct HubState {
 
 impl HubState {
     pub(super) fn new(
-        node: Node,
+        daemon: Daemon,
         clock: Clock,
         metrics: Arc<Metrics>,
         peers: Peers,
         heartbeat: watch::Sender<Heartbeat>,
     ) -> Self {
         Self {
-            node,
+            daemon,
             clock,
             clock_origin: clock.instant_at(Millis(0)),
             time: clock.time(),
@@ -99,30 +99,30 @@ impl HubState {
         }
     }
 
-    /// Takes the node's events for the thread that transfers objects. That thread's commands come back as
+    /// Takes the core's events for the thread that transfers objects. That thread's commands come back as
     /// `Input::Objects`.
-    pub(super) fn poll_object_events(&mut self) -> Vec<overlay_core::transfer::Event> {
-        self.node.poll_object_events()
+    pub(super) fn poll_object_events(&mut self) -> Vec<overlay_core::objects::Event> {
+        self.daemon.poll_object_events()
     }
 
     pub(super) fn spare_memory(&self) -> u64 {
-        self.node.spare_memory()
+        self.daemon.spare_memory()
     }
 
     pub(super) fn max_unread_bytes(&self) -> u64 {
-        self.node.max_unread_bytes()
+        self.daemon.max_unread_bytes()
     }
 
-    /// Begins a turn. `read_bytes` is the memory of all read buffers, which counts against the node's memory budget.
+    /// Begins a turn. `read_bytes` is the memory of all read buffers, which counts against the core's memory budget.
     pub(super) fn begin_turn(&mut self, read_bytes: u64) {
         self.time = self.clock.time();
-        self.node.handle_reader_memory(read_bytes);
+        self.daemon.handle_reader_memory(read_bytes);
     }
 
     /// Passes on the readiness monitor's latest result: whether to shed writes, and when the credentials expire.
     pub(super) fn handle_readiness(&mut self, ReadinessState { report, shedding, expiry }: ReadinessState) {
-        self.node.handle_readiness(report, shedding);
-        self.node.handle_credential_expiry(expiry);
+        self.daemon.handle_readiness(report, shedding);
+        self.daemon.handle_credential_expiry(expiry);
     }
 
     /// A session's writer has sent its batch, and waits for the next batch on the channel `writer`.
@@ -130,10 +130,10 @@ impl HubState {
         // If the session is closed, this drops the channel, which ends the writer task.
         let Some(session) = self.sessions.get_mut(&id) else { return };
         session.idle_writer = Some(writer);
-        self.node.handle_sent(id, self.time.now);
+        self.daemon.handle_sent(id, self.time.now);
     }
 
-    /// Passes one input to the node. Any frames in response wait for [`Self::finish_turn`].
+    /// Passes one input to the core. Any frames in response wait for [`Self::finish_turn`].
     pub(super) fn handle_input(&mut self, input: Input) {
         // An idle daemon exchanges pings too. Control frames must not make its heartbeats more frequent.
         let is_control_frame = matches!(&input, Input::Frame { frame, .. } if frame.app == AppProto::CONTROL);
@@ -142,23 +142,23 @@ impl HubState {
         }
         match input {
             Input::Connected { id, session, group, writer, read_control } => {
-                // Add the handle even if the node refuses the session: `remove_session` needs the handle to pause the
+                // Add the handle even if the core refuses the session: `remove_session` needs the handle to pause the
                 // session's reader.
                 let handle =
                     SessionHandle { idle_writer: Some(writer), read_control, key_exchange: group, active: None };
                 self.sessions.insert(id, handle);
-                let is_open = self.node.handle_open(id, session, self.time.now);
+                let is_open = self.daemon.handle_open(id, session, self.time.now);
                 if !is_open {
                     self.remove_session(id);
                 }
             }
             Input::Frame { id, frame, grant, received, memory, is_uploading } => {
                 let arrival = Arrival { time: self.time, received_at: received.duration_since(self.clock_origin) };
-                self.node.handle_frame(id, frame, grant, arrival);
-                // The node has taken the frame, so its bytes no longer count as the readers' memory.
+                self.daemon.handle_frame(id, frame, grant, arrival);
+                // The core has taken the frame, so its bytes no longer count as the readers' memory.
                 drop(memory);
                 if is_uploading && let Some(session) = self.sessions.get(&id) {
-                    session.read_control.set_awaited_bytes(self.node.awaited_bytes(id));
+                    session.read_control.set_awaited_bytes(self.daemon.awaited_bytes(id));
                 }
                 // HELLO is a control frame, so other frames can skip this lookup.
                 if is_control_frame {
@@ -166,24 +166,24 @@ impl HubState {
                 }
             }
             Input::NotDecompressed(id, frame, rejection) => {
-                self.node.handle_corrupt_payload(id, frame, &rejection, self.time);
+                self.daemon.handle_corrupt_payload(id, frame, &rejection, self.time);
             }
-            Input::FramingError(id, status) => self.node.handle_framing_error(id, status),
+            Input::FramingError(id, status) => self.daemon.handle_framing_error(id, status),
             Input::Disconnected(id, reason) => {
-                self.node.handle_disconnected(id, &reason);
+                self.daemon.handle_disconnected(id, &reason);
                 self.remove_session(id);
             }
-            Input::DialFailed(peer, error) => self.node.handle_dial_failed(peer, &error),
+            Input::DialFailed(peer, error) => self.daemon.handle_dial_failed(peer, &error),
             Input::Keys { generation, token_keys, peer_token } => {
-                self.node.handle_keys(generation, token_keys);
-                self.node.handle_token(peer_token);
+                self.daemon.handle_keys(generation, token_keys);
+                self.daemon.handle_token(peer_token);
             }
-            Input::Objects(commands, stats) => self.node.handle_object_commands(commands, stats),
-            Input::LostObjects(lost) => self.node.handle_lost_objects(&lost, self.time),
-            Input::Config(config) => self.node.handle_config(&config, self.time.now),
+            Input::Objects(commands, stats) => self.daemon.handle_object_commands(commands, stats),
+            Input::LostObjects(lost) => self.daemon.handle_lost_objects(&lost, self.time),
+            Input::Config(config) => self.daemon.handle_config(&config, self.time.now),
             Input::Peers(peers) => self.replace_peers(peers),
-            Input::Drain => self.node.handle_drain(),
-            Input::CloseSessions => self.node.handle_shutdown(),
+            Input::Drain => self.daemon.handle_drain(),
+            Input::CloseSessions => self.daemon.handle_shutdown(),
         }
     }
 
@@ -192,10 +192,10 @@ impl HubState {
         // Pending outputs name peers by their index in the old table.
         self.apply_outputs();
         self.peers = peers;
-        self.node.handle_peers(self.peers.table.clone(), self.time);
+        self.daemon.handle_peers(self.peers.table.clone(), self.time);
         // Tell each peer's dialer whether a session exists already.
         for (index, connected) in self.peers.table.indices().zip(&self.peers.connected) {
-            connected.send_replace(self.node.is_peer_connected(index));
+            connected.send_replace(self.daemon.is_peer_connected(index));
         }
     }
 
@@ -208,7 +208,7 @@ impl HubState {
         shrink(&mut self.sessions);
     }
 
-    /// Tells a session's reader if the node has just accepted the session's HELLO.
+    /// Tells a session's reader if the core has just accepted the session's HELLO.
     ///
     /// The reader decompresses payloads only in an established session, and the client may send a compressed frame as
     /// soon as it has the answer. So the reader must know before the answer is sent. [`Output::Established`] would be
@@ -216,7 +216,7 @@ impl HubState {
     fn set_established_after_hello(&mut self, id: SessionId) {
         if let Some(session) = self.sessions.get(&id)
             && session.active.is_none()
-            && self.node.is_established(id)
+            && self.daemon.is_established(id)
         {
             session.read_control.set_established();
         }
@@ -227,22 +227,22 @@ impl HubState {
     pub(super) fn finish_turn(&mut self) -> Millis {
         // Timeouts come first, so that the frames that they cause leave in this turn.
         let now = self.time.now;
-        if self.node.poll_timeout().is_some_and(|deadline| deadline <= now) {
-            self.node.handle_timeout(self.time);
+        if self.daemon.poll_timeout().is_some_and(|deadline| deadline <= now) {
+            self.daemon.handle_timeout(self.time);
         }
         self.send_batches(now);
         self.apply_outputs();
         self.publish_state(now);
 
-        let node_deadline = self.node.poll_timeout().unwrap_or(Millis::NEVER);
+        let node_deadline = self.daemon.poll_timeout().unwrap_or(Millis::NEVER);
         node_deadline.min(self.next_heartbeat())
     }
 
     /// Hands a batch to each idle writer whose session has frames to send.
     fn send_batches(&mut self, now: Millis) {
-        while let Some((id, batch)) = self.node.poll_transmit(now) {
+        while let Some((id, batch)) = self.daemon.poll_transmit(now) {
             let Some(session) = self.sessions.get_mut(&id) else { continue };
-            // No batch is lost here: the node returns a session's next batch only after `handle_idle_writer`.
+            // No batch is lost here: the core returns a session's next batch only after `handle_idle_writer`.
             if let Some(writer) = session.idle_writer.take() {
                 // If the writer is gone, `Input::Disconnected` follows.
                 let _disconnected = writer.send(batch);
@@ -253,17 +253,17 @@ impl HubState {
     /// When the next heartbeat is due. An idle hub publishes heartbeats less often.
     fn next_heartbeat(&self) -> Millis {
         // The startup phase and load shedding can end without any input, and readiness must follow soon.
-        let may_change = self.last_heartbeat.is_starting || self.node.is_shedding();
+        let may_change = self.last_heartbeat.is_starting || self.daemon.is_shedding();
         Heartbeat::due_after(self.last_heartbeat.at, self.has_activity || may_change)
     }
 
     fn apply_outputs(&mut self) {
-        while let Some(output) = self.node.poll_output() {
+        while let Some(output) = self.daemon.poll_output() {
             self.apply_output(output);
         }
     }
 
-    /// Carries out one decision of the node: notifies a task, logs an event or updates a metric.
+    /// Carries out one decision of the core: notifies a task, logs an event or updates a metric.
     fn apply_output(&mut self, output: Output) {
         match output {
             Output::Close(id) => self.remove_session(id),
@@ -304,12 +304,12 @@ impl HubState {
             ),
             Output::Throttling(Some(bottleneck)) => tracing::warn!(
                 reason = bottleneck.label(),
-                detail = overlay_core::node::throttling_advice(bottleneck),
+                detail = overlay_core::daemon::throttling_advice(bottleneck),
                 "publishers have been throttled for a minute: `overlay-daemon members` shows the bottleneck"
             ),
             Output::Throttling(None) => tracing::info!("publishers are no longer throttled"),
             // A draining daemon closes its own sessions and serves no more readers, so falling behind is no outage.
-            Output::Current(_) if self.node.is_draining() => {}
+            Output::Current(_) if self.daemon.is_draining() => {}
             Output::Current(doubt) => self.outages.handle_doubt(doubt, self.time.now),
             Output::RequestEnded { route, received_at } => {
                 // Both durations count from `clock_origin`.
@@ -336,25 +336,25 @@ impl HubState {
 
     /// Warns of the outages that have lasted long enough, unless the daemon drains.
     fn log_lasting_outages(&mut self, now: Millis) {
-        let Self { outages, peers, node, .. } = self;
+        let Self { outages, peers, daemon, .. } = self;
         // A peer's outage ends when the peer is ready again, or is no longer configured.
         outages.retain_peers(|name| {
-            peers.table.iter().any(|(index, peer)| peer.name == name && !node.is_peer_ready(index))
+            peers.table.iter().any(|(index, peer)| peer.name == name && !daemon.is_peer_ready(index))
         });
-        if !node.is_draining() {
+        if !daemon.is_draining() {
             outages.handle_timeout(now);
         }
     }
 
     /// Updates gossip's counters in every turn, and the other metrics and the heartbeat when a heartbeat is due.
     fn publish_state(&mut self, now: Millis) {
-        self.metrics.gossip.update(self.node.gossip_frames(), self.node.gossip_stats());
+        self.metrics.gossip.update(self.daemon.gossip_frames(), self.daemon.gossip_stats());
 
         // Collecting the other figures costs more than a whole turn, so that waits until a heartbeat is due. Only a
         // change in the state of a drain is published at once, because the shutdown waits for it.
         // Drained means that no work is left, and that the peers were told of this daemon's leaving.
-        let is_drained = self.node.is_draining() && self.node.is_drained();
-        let is_empty = self.node.is_draining() && !self.node.has_sessions();
+        let is_drained = self.daemon.is_draining() && self.daemon.is_drained();
+        let is_empty = self.daemon.is_draining() && !self.daemon.has_sessions();
         let last = self.last_heartbeat;
         let has_drain_changed = is_drained != last.is_drained || is_empty != last.is_empty;
         if now < self.next_heartbeat() && !has_drain_changed {
@@ -366,40 +366,40 @@ impl HubState {
         self.has_activity = false;
         self.last_heartbeat = Heartbeat {
             at: now,
-            queue_utilization: self.node.queue_utilization(),
-            memory_utilization: self.node.memory_utilization(),
-            ready_peers: self.node.ready_peers(),
-            has_configured_peers: self.node.has_configured_peers(),
-            is_starting: self.node.is_starting(now),
-            lacks_session: self.node.lacks_session(),
+            queue_utilization: self.daemon.queue_utilization(),
+            memory_utilization: self.daemon.memory_utilization(),
+            ready_peers: self.daemon.ready_peers(),
+            has_configured_peers: self.daemon.has_configured_peers(),
+            is_starting: self.daemon.is_starting(now),
+            lacks_session: self.daemon.lacks_session(),
             is_drained,
             is_empty,
         };
         self.heartbeat.send_replace(self.last_heartbeat);
     }
 
-    /// Copies the node's statistics into the metrics, and passes its losses and refusals to the log of outages.
+    /// Copies the core's statistics into the metrics, and passes its losses and refusals to the log of outages.
     fn export_stats(&mut self, now: Millis) {
-        for (gauge, value) in self.peers.inflight.iter().zip(self.node.requests_in_flight()) {
+        for (gauge, value) in self.peers.inflight.iter().zip(self.daemon.requests_in_flight()) {
             gauge.set(i64::from(value));
         }
-        if !self.node.application_stats().eq(&self.exported_application_stats) {
-            let stats: Vec<_> = self.node.application_stats().cloned().collect();
+        if !self.daemon.application_stats().eq(&self.exported_application_stats) {
+            let stats: Vec<_> = self.daemon.application_stats().cloned().collect();
             self.metrics.applications.update(&self.exported_application_stats, &stats);
             self.exported_application_stats = stats;
         }
-        let values = self.node.value_stats();
+        let values = self.daemon.value_stats();
         self.metrics.values.update(values);
         self.outages.handle_value_losses(values.losses);
-        let refused_sessions = self.node.sessions_without_memory();
+        let refused_sessions = self.daemon.sessions_without_memory();
         self.metrics.saturation.set_memory_refusals(refused_sessions);
         self.outages.handle_memory_refusals(refused_sessions, now);
-        self.metrics.saturation.set_memory(self.node.memory_used());
-        self.metrics.saturation.set_limits(self.node.limits());
-        self.metrics.gossip.set_history(self.node.history_ms(now), self.node.max_lag_ms(now));
-        self.metrics.gossip.set_overload(self.node.overload());
-        self.metrics.gossip.set_doubt(self.node.doubt());
-        self.metrics.gossip.set_peers(self.peers.table.iter().count(), self.node.ready_peers());
+        self.metrics.saturation.set_memory(self.daemon.memory_used());
+        self.metrics.saturation.set_limits(self.daemon.limits());
+        self.metrics.gossip.set_history(self.daemon.history_ms(now), self.daemon.max_lag_ms(now));
+        self.metrics.gossip.set_overload(self.daemon.overload());
+        self.metrics.gossip.set_doubt(self.daemon.doubt());
+        self.metrics.gossip.set_peers(self.peers.table.iter().count(), self.daemon.ready_peers());
     }
 }
 

@@ -1,6 +1,6 @@
 //! Metrics by application. The configuration names them, so no client can add a series.
 
-use overlay_core::node::ApplicationStats;
+use overlay_core::daemon::ApplicationStats;
 use overlay_protocol::status::Reason;
 use prometheus::{Error, IntCounter, IntCounterVec};
 

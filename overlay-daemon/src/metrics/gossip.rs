@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use overlay_core::daemon::{GossipFrames, Overload};
 use overlay_core::gossip::{Bottleneck, GossipStats};
-use overlay_core::node::{GossipFrames, Overload};
 use overlay_protocol::counts::Cause;
 use prometheus::{Error, Gauge, IntCounter, IntGauge};
 

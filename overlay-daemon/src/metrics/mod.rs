@@ -3,8 +3,8 @@
 //! values are configured.
 
 use overlay_core::route::Route;
+use overlay_process::stderr;
 use overlay_protocol::status::Reason;
-use overlay_service::stderr;
 use prometheus::{Error, Histogram, IntCounter, IntGauge, IntGaugeVec};
 
 use self::registry::MetricsRegistry;

@@ -1,6 +1,6 @@
 //! Metrics of objects.
 
-use overlay_core::transfer::ObjectStats;
+use overlay_core::objects::ObjectStats;
 use prometheus::{Error, IntCounter, IntGauge};
 
 use super::registry::MetricsRegistry;

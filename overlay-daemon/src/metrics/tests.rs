@@ -1,7 +1,7 @@
 //! The names, labels and number of series.
 
+use overlay_core::daemon::GossipFrames;
 use overlay_core::gossip::GossipStats;
-use overlay_core::node::GossipFrames;
 
 use super::*;
 use overlay_transport::credentials::KeyExchangeGroup;

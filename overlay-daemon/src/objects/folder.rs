@@ -7,7 +7,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use overlay_core::transfer::Disk;
+use overlay_core::objects::Disk;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 

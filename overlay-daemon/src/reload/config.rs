@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_process::blocking;
 use overlay_protocol::config::{DaemonConfig, KeyExchange, Peer, PeersConfig, Readiness};
 use overlay_protocol::transport::Transport;
-use overlay_service::blocking;
-use overlay_transport::clock::Clock;
 use overlay_transport::credentials::Keys;
+use overlay_transport::system::clock::Clock;
 use overlay_transport::{LiveConfig, TransportConfigs};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;

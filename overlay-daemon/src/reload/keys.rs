@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_service::blocking;
-use overlay_transport::clock::Clock;
+use overlay_process::blocking;
 use overlay_transport::credentials::{Keys, Reload};
+use overlay_transport::system::clock::Clock;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 

@@ -4,8 +4,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_process::signals::Signals;
 use overlay_protocol::config::Drain;
-use overlay_service::signals::Signals;
 use overlay_transport::QuicEndpoints;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -20,7 +20,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running daemon. Dropping it ends all of its tasks.
-pub(super) struct Daemon {
+pub(super) struct RunningDaemon {
     pub(super) drain: Drain,
     pub(super) hub: mpsc::Sender<Input>,
     pub(super) heartbeat: watch::Receiver<Heartbeat>,
@@ -41,7 +41,7 @@ pub(super) struct Tasks {
     pub(super) servers: JoinSet<()>,
 }
 
-impl Daemon {
+impl RunningDaemon {
     /// Runs until a signal, and then drains. A second signal ends the daemon at once.
     pub(super) async fn run(mut self, signals: &mut Signals) -> ExitCode {
         let failed = tokio::select! {

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use anyhow::Context as _;
 use overlay_protocol::config::{DaemonConfig, PeersConfig};
 use overlay_protocol::transport::Transport;
-use overlay_transport::clock::Clock;
 use overlay_transport::credentials::KeySet;
 use overlay_transport::listen;
+use overlay_transport::system::clock::Clock;
 use overlay_transport::{DescriptorLimit, LiveConfig, LocalListener, QuicListener, TlsListener};
 use tokio::net::TcpListener;
 

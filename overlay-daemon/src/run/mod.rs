@@ -3,13 +3,13 @@
 //! ```text
 //! Prepared::new   read the configuration, and confine the process before any thread starts
 //! start           bind the listeners, connect the tasks with channels, and start them
-//! Daemon::run     wait for SIGTERM or SIGINT, and drain
+//! RunningDaemon::run     wait for SIGTERM or SIGINT, and drain
 //! ```
 
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use overlay_service::signals::{Signals, TERMINATION};
+use overlay_process::signals::{Signals, TERMINATION};
 
 use crate::runtime::RuntimeHandles;
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use overlay_protocol::config::{DaemonConfig, PeersConfig};
-use overlay_protocol::control::{MAX_NODE_BYTES, MAX_ZONE_BYTES};
+use overlay_protocol::limits::{MAX_NODE_BYTES, MAX_ZONE_BYTES};
 
 use crate::config_file;
 use crate::confine::{self, Confinement};

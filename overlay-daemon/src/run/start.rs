@@ -4,19 +4,19 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use futures::FutureExt;
-use overlay_core::node::{Node, SessionId};
-use overlay_core::transfer::Engine;
+use overlay_core::daemon::{Daemon, SessionId};
+use overlay_core::objects::Engine;
+use overlay_process::signals::Signals;
 use overlay_protocol::config::{DaemonConfig, PeersConfig};
 use overlay_protocol::identity::Incarnation;
-use overlay_service::signals::Signals;
-use overlay_transport::clock::Clock;
 use overlay_transport::credentials::Keys;
-use overlay_transport::threads;
+use overlay_transport::system::clock::Clock;
+use overlay_transport::system::threads;
 use overlay_transport::{DescriptorLimit, ProxyHealth, QuicEndpoints};
 use tokio::signal::unix::SignalKind;
 use tokio::sync::{mpsc, watch};
 
-use super::daemon::{Daemon, Tasks};
+use super::daemon::{RunningDaemon, Tasks};
 use super::listeners::Listeners;
 use super::prepare::Prepared;
 use crate::accept::{AcceptHealth, Shutdown, accept_local, accept_quic, accept_tls};
@@ -36,7 +36,7 @@ use crate::session::SessionContext;
 ///
 /// # Errors
 /// The keys cannot be used, an address cannot be bound, or the system lacks a resource.
-pub(super) async fn start(prepared: Prepared, runtimes: &RuntimeHandles) -> anyhow::Result<Daemon> {
+pub(super) async fn start(prepared: Prepared, runtimes: &RuntimeHandles) -> anyhow::Result<RunningDaemon> {
     // Caught first: a SIGHUP that comes while the daemon starts must not end it.
     let hangups = Signals::catch(&[SignalKind::hangup()]).context("cannot catch SIGHUP")?;
     let Prepared { files, config, peers, node: label, zone, confinement } = prepared;
@@ -64,16 +64,16 @@ pub(super) async fn start(prepared: Prepared, runtimes: &RuntimeHandles) -> anyh
         SessionContext::new(hub, idle_writers, keys.verifier(), live.transports, clock, Arc::clone(&metrics));
     let mut starter = Starter::new(sessions, Arc::clone(&keys));
     let dialers = starter.start_dialers(&peers);
-    let mut node = new_node(&config, &peers, &keys, incarnation, clock);
+    let mut daemon = new_daemon(&config, &peers, &keys, incarnation, clock);
     if let Some(label) = label {
-        node.set_node(label);
+        daemon.set_node(label);
     }
     if let Some(zone) = zone {
-        node.set_zone(zone);
+        daemon.set_zone(zone);
     } else if peers.exclude_own_zone {
         tracing::warn!("exclude_own_zone has no effect, because this daemon has no zone: set --zone or OVERLAY_ZONE");
     }
-    let (heartbeat, readiness) = starter.start_hub((node, engine), dialers.peers(), inputs, waiting_writers)?;
+    let (heartbeat, readiness) = starter.start_hub((daemon, engine), dialers.peers(), inputs, waiting_writers)?;
     let (draining, is_draining) = watch::channel(false);
     let sources = Sources {
         config: live.readiness,
@@ -101,7 +101,7 @@ pub(super) async fn start(prepared: Prepared, runtimes: &RuntimeHandles) -> anyh
     let drain = config.drain.clone();
     starter.start_reloads(hangups, ConfigReloader { files, config, peers, dialers, subscribers, keys, metrics, clock });
     let Starter { sessions, quic_endpoints, shutdown, tasks, .. } = starter;
-    Ok(Daemon { drain, hub: sessions.hub, heartbeat, draining, shutdown, quic_endpoints, tasks })
+    Ok(RunningDaemon { drain, hub: sessions.hub, heartbeat, draining, shutdown, quic_endpoints, tasks })
 }
 
 /// What several tasks share.
@@ -142,7 +142,7 @@ impl Starter {
     /// Starts the hub, and the worker for objects. Returns the heartbeat, and the channel that tells it the daemon's readiness.
     fn start_hub(
         &mut self,
-        (node, engine): (Node, Engine),
+        (daemon, engine): (Daemon, Engine),
         peers: Peers,
         inputs: mpsc::Receiver<Input>,
         idle_writers: mpsc::Receiver<(SessionId, BatchSender)>,
@@ -154,7 +154,7 @@ impl Starter {
         let worker = threads::start(move || Worker { engine, events, hub, metrics, clock }.run())?;
         self.tasks.servers.spawn(worker.map(drop));
         let hub = Hub {
-            node,
+            daemon,
             clock: self.sessions.clock,
             metrics: Arc::clone(&self.sessions.metrics),
             read_bytes: self.sessions.read_bytes.clone(),
@@ -219,12 +219,18 @@ fn load_keys(config: &DaemonConfig, clock: Clock) -> anyhow::Result<Keys> {
 }
 
 /// The state machine of the daemon, with its keys.
-fn new_node(config: &DaemonConfig, peers: &PeersConfig, keys: &Keys, incarnation: Incarnation, clock: Clock) -> Node {
+fn new_daemon(
+    config: &DaemonConfig,
+    peers: &PeersConfig,
+    keys: &Keys,
+    incarnation: Incarnation,
+    clock: Clock,
+) -> Daemon {
     let keys = keys.current();
-    let mut node = Node::new(config.clone(), peers, keys.identity().clone(), incarnation, clock.now());
-    node.handle_keys(keys.generation(), keys.token_keys());
-    node.handle_token(keys.peer_token());
-    node
+    let mut daemon = Daemon::new(config.clone(), peers, keys.identity().clone(), incarnation, clock.now());
+    daemon.handle_keys(keys.generation(), keys.token_keys());
+    daemon.handle_token(keys.peer_token());
+    daemon
 }
 
 /// A random number that tells this process from earlier ones of the same daemon.

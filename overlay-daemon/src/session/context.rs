@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use overlay_core::node::SessionId;
+use overlay_core::daemon::SessionId;
 use overlay_protocol::transport::Transport;
-use overlay_sync::ByteCounter;
-use overlay_transport::clock::Clock;
+use overlay_shared_state::ByteCounter;
 use overlay_transport::credentials::TokenVerifier;
+use overlay_transport::system::clock::Clock;
 use overlay_transport::{LiveConfig, WindowMemory};
 use tokio::sync::mpsc;
 
@@ -31,7 +31,7 @@ pub struct SessionContext {
     pub metrics: Arc<Metrics>,
     /// Counts the memory of read buffers.
     pub read_bytes: ByteCounter,
-    /// How much of that the node has memory for.
+    /// How much of that the core has memory for.
     pub max_unread_bytes: Arc<AtomicU64>,
     /// The spare memory from which QUIC's windows grow.
     pub window_memory: WindowMemory,

@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_core::node::{ConnectionProblem, NewSession, SessionId};
+use overlay_core::daemon::{ConnectionProblem, NewSession, SessionId};
 use overlay_protocol::config::PeerIndex;
 use overlay_protocol::grant::Principal;
 use overlay_protocol::quic_window::Borrower;
@@ -151,7 +151,7 @@ async fn run_tasks<S>(
         tracing::debug!(identity = %principal, transport, group = session.key_exchange, dialed, "session opened");
     });
     let (writer, first_batch) = oneshot::channel();
-    let read_control = Arc::<overlay_sync::ReadControl>::default();
+    let read_control = Arc::<overlay_shared_state::ReadControl>::default();
     let Some(hub) = context.reserve().await else { return };
     hub.send(Input::Connected { id, session, group, writer, read_control: Arc::clone(&read_control) });
     let (read, write) = tokio::io::split(stream);

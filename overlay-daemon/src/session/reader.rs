@@ -10,14 +10,14 @@ use std::sync::atomic::Ordering;
 use std::task::{Poll, ready};
 
 use bytes::{Bytes, BytesMut};
-use overlay_core::node::SessionId;
+use overlay_core::daemon::SessionId;
 use overlay_protocol::frame::{AppProto, Flags, Frame, HEADER_LEN};
 use overlay_protocol::grant::{Grant, Principal};
 use overlay_protocol::record::{MAX_RECORD_BYTES, Publish};
 use overlay_protocol::status::{Reason, Rejection, Status};
 use overlay_protocol::time::Millis;
 use overlay_protocol::{codec, compress};
-use overlay_sync::ReadControl;
+use overlay_shared_state::ReadControl;
 use overlay_transport::ReceiveQueue;
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::time::{Instant, sleep_until, timeout_at};

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use overlay_core::node::ConnectionProblem;
+use overlay_core::daemon::ConnectionProblem;
 use overlay_transport::TlsAlert;
 
 /// Reasons that the log gives for the end of a session.

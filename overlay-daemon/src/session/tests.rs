@@ -5,7 +5,7 @@ mod slow;
 mod turns;
 
 use bytes::{Bytes, BytesMut};
-use overlay_core::node::Node;
+use overlay_core::daemon::Daemon;
 use overlay_core::readiness::Shedding;
 use overlay_protocol::codec;
 use overlay_protocol::config::{DaemonConfig, KeyExchange, PeersConfig, Profile};
@@ -13,8 +13,8 @@ use overlay_protocol::control::{Hello, Operation, json};
 use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_protocol::identity::{Incarnation, TenantId};
 use overlay_protocol::record::{Chunk, Publish, Record};
-use overlay_transport::clock::Clock;
 use overlay_transport::credentials::Keys;
+use overlay_transport::system::clock::Clock;
 use overlay_transport::testing::{KeyVolume, LeafOptions, TestCa, TokenIssuer, local_claims};
 use overlay_transport::{LiveConfig, TransportConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -27,7 +27,7 @@ use crate::hub::{Heartbeat, Hub, Peers, QUEUE_CAPACITY, ReadinessState};
 use crate::metrics::Metrics;
 
 /// A hub for sessions, and a valid token.
-struct Daemon {
+struct TestDaemon {
     context: SessionContext,
     token: Bytes,
     readiness: watch::Sender<ReadinessState>,
@@ -36,7 +36,7 @@ struct Daemon {
     tasks: JoinSet<()>,
 }
 
-impl Daemon {
+impl TestDaemon {
     fn new() -> Self {
         Self::with(|_| {})
     }
@@ -56,7 +56,7 @@ impl Daemon {
         change(&mut config);
         let peers = PeersConfig::new("mesh-0", Vec::new());
         let identity = keys.current().identity().clone();
-        let node = Node::new(config.clone(), &peers, identity, Incarnation(7), clock.now());
+        let daemon = Daemon::new(config.clone(), &peers, identity, Incarnation(7), clock.now());
         let metrics = Arc::new(Metrics::new(true, "").unwrap());
         let (hub, inputs) = mpsc::channel(inputs);
         let (idle_writers, waiting_writers) = mpsc::channel(QUEUE_CAPACITY);
@@ -67,7 +67,7 @@ impl Daemon {
         let (readiness, hub_readiness) = watch::channel(ReadinessState::default());
         let peers = Peers::default();
         let hub = Hub {
-            node,
+            daemon,
             clock,
             metrics,
             read_bytes,
@@ -166,7 +166,7 @@ fn compressed(payload: &[u8]) -> Bytes {
 /// C-5: the latency of a message in chunks is measured once, and that of an END never.
 #[tokio::test(start_paused = true)]
 async fn a_message_in_chunks_is_one_request() {
-    let mut daemon = Daemon::new();
+    let mut daemon = TestDaemon::new();
     let token = daemon.token.clone();
     let mut client = daemon.connect();
     assert_eq!(client.request(&hello()).await, 200);
@@ -195,7 +195,7 @@ async fn a_message_in_chunks_is_one_request() {
 /// The first frame after the response to HELLO may be compressed.
 #[tokio::test(start_paused = true)]
 async fn compressed_requests_are_accepted_after_hello() {
-    let mut daemon = Daemon::new();
+    let mut daemon = TestDaemon::new();
     let topic: overlay_protocol::identity::Topic = "news".parse().unwrap();
     let start = |corr_id, open: &Operation| {
         let start = frame(Flags::START | Flags::COMP, AppProto::PUBSUB, corr_id, compressed(&json(open)));
@@ -231,7 +231,7 @@ async fn compressed_requests_are_accepted_after_hello() {
 /// Z4: a compressed frame before HELLO is rejected, and closes the connection.
 #[tokio::test(start_paused = true)]
 async fn z4_comp_before_hello_closes_the_connection() {
-    let mut daemon = Daemon::new();
+    let mut daemon = TestDaemon::new();
     for early in [
         Frame { flags: Flags::REQ | Flags::COMP, payload: compressed(&hello().payload), ..hello() },
         frame(Flags::COMP, AppProto::PUBSUB, 3, compressed(b"early")),
@@ -246,7 +246,7 @@ async fn z4_comp_before_hello_closes_the_connection() {
 /// served meanwhile.
 #[tokio::test(start_paused = true)]
 async fn f6_a_flood_is_slowed_down_and_then_closed() {
-    let mut daemon = Daemon::new();
+    let mut daemon = TestDaemon::new();
     let mut flood = daemon.connect();
     let mut honest = daemon.connect();
     assert_eq!((flood.request(&hello()).await, honest.request(&hello()).await), (200, 200));
@@ -294,7 +294,7 @@ async fn f6_a_flood_is_slowed_down_and_then_closed() {
 /// gets the last response.
 #[tokio::test(start_paused = true)]
 async fn f6_a_closed_session_is_not_read_for_long() {
-    let mut daemon = Daemon::new();
+    let mut daemon = TestDaemon::new();
     let mut client = daemon.connect();
     // Any other frame before HELLO closes the session.
     let early = codec::encoded(&frame(Flags::default(), AppProto::PUBSUB, 9, Bytes::new())).unwrap();
@@ -309,7 +309,7 @@ async fn f6_a_closed_session_is_not_read_for_long() {
 /// and not read either.
 #[tokio::test(start_paused = true)]
 async fn f6_a_session_beyond_all_limits_is_not_read() {
-    let mut daemon = Daemon::with(|config| config.overlay.max_sessions = 1);
+    let mut daemon = TestDaemon::with(|config| config.overlay.max_sessions = 1);
     let _first = daemon.connect();
     let _rejected: Vec<_> = (0..256).map(|_| daemon.connect()).collect();
     let mut last = daemon.connect();
@@ -323,7 +323,7 @@ async fn f6_a_session_beyond_all_limits_is_not_read() {
 /// I-6: the hub starts and stops shedding writes even if its queue is always full.
 #[tokio::test(start_paused = true)]
 async fn a_full_queue_does_not_delay_shedding() {
-    let mut daemon = Daemon::new();
+    let mut daemon = TestDaemon::new();
     let mut client = daemon.connect();
     assert_eq!(client.request(&hello()).await, 200);
     let open = Operation::publish("news".parse().unwrap());

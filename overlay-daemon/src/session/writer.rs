@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::task::Poll;
 
 use bytes::{Buf, Bytes, BytesMut};
-use overlay_core::node::SessionId;
+use overlay_core::daemon::SessionId;
 use overlay_protocol::codec::{self, FrameError};
 use overlay_protocol::frame::Frame;
 use overlay_protocol::limits::WRITE_BYTES;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use crate::clock::Clock;
+use crate::system::clock::Clock;
 
 /// The pause after an error of the system, such as a lack of descriptors or memory.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(100);

@@ -18,7 +18,7 @@ use super::connection::Connection;
 use super::error::{DialError, HandshakeError, timed_out};
 use super::happy_eyeballs;
 use super::target::Target;
-use crate::clock::Clock;
+use crate::system::clock::Clock;
 
 /// Bytes that TLS buffers before they must be written: one write of a session. With rustls' default of
 /// 64 KiB, the end of each large message would take a TLS record, packet and system call of its own.

@@ -12,18 +12,13 @@
 //!
 //! Each of them but the Unix socket returns a [`Connection`] with the identity of the other side.
 //!
-//! The crate also has the rest of what a daemon and the client library both need of the system: a [`clock`], [`threads`] for
-//! blocking calls, the [`restart`] of tasks that panic, the [`backoff`] between attempts, the [`text`] of saved files, and
-//! plain sockets ([`listen`], [`socket`]). `overlay-client` depends on it, so it must not depend on an HTTP server or on a
-//! parser of command lines.
+//! The crate also has plain sockets ([`listen`], [`socket`]), and the rest of what a daemon and the client library both
+//! need of the [`system`]. `overlay-client` depends on it, so it must not depend on an HTTP server or on a parser of command
+//! lines.
 
-pub mod clock;
-pub mod threads;
-pub mod restart;
-pub mod backoff;
+pub mod system;
 pub mod listen;
 pub mod socket;
-pub mod text;
 pub mod credentials;
 
 mod config;

@@ -1,7 +1,7 @@
 //! Connections without a complete ClientHello. Their number is limited: a new one evicts the oldest, so
 //! that silent connections cannot keep honest clients out.
 
-use overlay_sync::{EvictingPool, PoolEntry};
+use overlay_shared_state::{EvictingPool, PoolEntry};
 use tokio::sync::oneshot;
 
 use super::descriptors::DescriptorPermit;

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::threads;
+use crate::system::threads;
 
 /// It is longer than the 5 s after which glibc asks the second name server. It is shorter than the 10 s of a request,
 /// whose error can then name DNS.

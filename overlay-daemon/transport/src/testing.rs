@@ -21,8 +21,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::TransportConfig;
-use crate::clock::Clock;
 use crate::credentials::{ClientKeys, Keys};
+use crate::system::clock::Clock;
 
 pub const CONFIG: TransportConfig = TransportConfig {
     handshake_timeout: Duration::from_secs(3),

@@ -14,8 +14,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::*;
-use crate::clock::Clock;
 use crate::credentials::{ALPN, KeyExchangeGroup, Keys};
+use crate::system::clock::Clock;
 use crate::testing::{CONFIG, DAEMON, LeafOptions, TestCa, client, keys};
 
 async fn listener(config: TransportConfig) -> TlsListener {

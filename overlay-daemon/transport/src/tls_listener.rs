@@ -19,9 +19,9 @@ use super::dial::TLS_BUFFER_BYTES;
 use super::error::{AcceptError, HandshakeError};
 use super::handshakes::HandshakeLimiter;
 use super::pending::{PendingConnections, PendingSlot};
-use crate::clock::Clock;
 use crate::credentials::{ALPN, KeySet};
 use crate::listen;
+use crate::system::clock::Clock;
 
 /// A listening TCP socket.
 pub struct TlsListener {

@@ -17,7 +17,7 @@ use super::happy_eyeballs::connect_tcp;
 use super::resolver::resolve;
 use super::socks::{self, CircuitIsolation, SocksError};
 use super::target::no_server_name;
-use crate::clock::Clock;
+use crate::system::clock::Clock;
 
 /// The proxy to dial through, and the credentials that select the circuit.
 #[derive(Clone, Copy, Debug)]

@@ -14,7 +14,7 @@ use super::accept_backoff::AcceptBackoff;
 use super::config::LiveConfig;
 use super::descriptors::{DescriptorLimit, DescriptorPermit};
 use super::error::AcceptError;
-use crate::clock::Clock;
+use crate::system::clock::Clock;
 
 /// The socket's permissions: its owner and group may connect.
 const MODE: u32 = 0o660;

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use overlay_core::failure_domain::Proximity;
-use overlay_core::transfer::{Command, Engine, Event, Purpose, StreamId};
+use overlay_core::objects::{Command, Engine, Event, Purpose, StreamId};
 use overlay_protocol::config::ObjectLimits;
 use overlay_protocol::control::Put;
 use overlay_protocol::identity::{Incarnation, TenantId};

@@ -1,5 +1,5 @@
 //! Two connected sessions, with any sequence of actions of their owners, of other frames that arrive, and of time that
-//! passes. Both sides act like `overlay_core::node`.
+//! passes. Both sides act like `overlay_core::daemon`.
 
 use std::collections::VecDeque;
 
@@ -161,7 +161,7 @@ impl Pair {
         assert!(theirs <= MAX_STREAMS);
     }
 
-    /// Handles a rejection as `node` does.
+    /// Handles a rejection as the core's `Daemon` does.
     fn reject(&mut self, side: usize, frame: &Frame, rejection: &Rejection) {
         let undisturbed = self.sides.iter().all(|side| !side.disturbed);
         match self.sides[side].session.state() {

@@ -4,13 +4,14 @@
 use bytes::Bytes;
 use overlay_core::failure_domain::Proximity;
 use overlay_core::gossip::{self, LinkId, LinkOutboxes, Remote};
+use overlay_core::objects::StreamId;
 use overlay_core::outbox::{Source, TrafficClass};
-use overlay_core::transfer::StreamId;
 use overlay_core::values::{Engine, Outboxes, RECORD_KIND};
+use overlay_protocol::client::values::{Change, Mirror, Mode, View};
 use overlay_protocol::config::{Gossip, Profile, ValueLimits};
 use overlay_protocol::identity::{Incarnation, TenantId, Topic, TopicFilter};
 use overlay_protocol::time::{Millis, Time};
-use overlay_protocol::values::{Change, KeyChange, Mirror, Mode, Update, View};
+use overlay_protocol::values::{KeyChange, Update};
 
 const TENANT: TenantId = TenantId(0);
 const MAX_KEYS: u64 = 4;

@@ -3,9 +3,10 @@
 use std::time::{Duration, SystemTime};
 
 use overlay_client::{Client, SetOptions, TokenFile, Topic, ValueSet, Values};
+use overlay_protocol::client::values::{View, handle_begun};
 use overlay_protocol::time::{Millis, Time};
+use overlay_protocol::values::Version;
 use overlay_protocol::values::records::write_record::Offer;
-use overlay_protocol::values::{Version, View, handle_begun};
 use overlay_tests::http::metric_sum;
 
 use super::*;

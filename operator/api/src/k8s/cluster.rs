@@ -12,7 +12,7 @@ use kube::client::retry::RetryPolicy;
 use kube::client::{ClientBuilder, DynBody};
 use kube::config::{Cluster, InClusterError, KubeConfigOptions, KubeconfigError};
 use kube::{Client, Config};
-use overlay_service::stderr::print_line;
+use overlay_process::stderr::print_line;
 use tokio::time::Instant;
 use tower::buffer::BufferLayer;
 use tower::layer::layer_fn;

@@ -7,7 +7,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use overlay_service::stderr::print_line;
+use overlay_process::stderr::print_line;
 
 use super::document::{Manifest, Object, Reader};
 use super::error::ManifestError;

@@ -1,6 +1,6 @@
 //! Decodes the bytes of a file, and splits the text into documents where kubectl does.
 
-use overlay_transport::text::{self, TextError};
+use overlay_transport::system::text::{self, TextError};
 use serde::de::IgnoredAny;
 
 use super::error::Remark;

@@ -71,7 +71,7 @@ pub use logging::{LogFormat, LogLevel, Logging};
 pub use network_policy::{NetworkPeer, NetworkPolicy};
 pub use null_switches::{LAST_APPLIED, NullSwitch};
 pub use objects::{Cache, Storage};
-pub use overlay_service::quantity::{equal as equal_quantities, nanos as quantity_nanos, units as quantity_units};
+pub use overlay_process::quantity::{equal as equal_quantities, nanos as quantity_nanos, units as quantity_units};
 pub use peers::{MAX_PEERS, PeerTransport, Peers, StaticPeer};
 pub use pod::{Image, PodMetadata, PodOverrides, PullPolicy, QUANTITY_PATTERN, Resources, SecretName};
 pub use readiness::{Drain, Readiness};

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use overlay_service::quantity;
+use overlay_process::quantity;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 

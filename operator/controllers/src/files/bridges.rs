@@ -16,7 +16,7 @@ use overlay_api::build::names;
 use overlay_api::key_secrets::InstallationKeys;
 use overlay_api::resource::OverlayNode;
 use overlay_client::TopicFilter;
-use overlay_transport::restart::{self, Panicked, catch_panic};
+use overlay_transport::system::restart::{self, Panicked, catch_panic};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};

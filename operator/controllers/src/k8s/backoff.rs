@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kube::runtime::reflector::{ObjectRef, Store};
 use overlay_api::resource::OverlayNode;
-use overlay_transport::backoff::doubled;
+use overlay_transport::system::backoff::doubled;
 
 /// Delay after the first attempt.
 const FIRST: Duration = Duration::from_secs(1);

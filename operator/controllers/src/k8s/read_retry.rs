@@ -7,7 +7,7 @@ use std::time::Duration;
 use hyper::header::RETRY_AFTER;
 use hyper::{Method, Request, Response, StatusCode};
 use kube::client::Body;
-use overlay_transport::backoff::doubled;
+use overlay_transport::system::backoff::doubled;
 use tokio::time::{Sleep, sleep};
 use tower::BoxError;
 use tower::retry::Policy;

@@ -12,7 +12,7 @@ use futures::{Stream, StreamExt};
 use kube::runtime::watcher::Error::{InitialListFailed, NoResourceVersion, WatchFailed, WatchStartFailed};
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Resource};
-use overlay_transport::backoff::doubled;
+use overlay_transport::system::backoff::doubled;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep_until};
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use overlay_api::build::{labels, names};
 use overlay_api::k8s::cluster::ClusterArgs;
 use overlay_api::resource::PullPolicy;
-use overlay_service::duration;
+use overlay_process::duration;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kube::runtime::reflector::Store;
 use overlay_api::resource::OverlayNode;
-use overlay_service::stderr;
+use overlay_process::stderr;
 use prometheus::core::Collector;
 use prometheus::{
     Encoder, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,

@@ -39,8 +39,8 @@ use std::process::ExitCode;
 use overlay_api::k8s::client_error::{CHOOSE_CLUSTER, ConnectError, NO_CLUSTER};
 use overlay_api::k8s::cluster::ClusterArgs;
 use overlay_api::k8s::namespace;
-use overlay_service::stderr::print_line;
-use overlay_service::stdout::write_text;
+use overlay_process::stderr::print_line;
+use overlay_process::stdout::write_text;
 use serde_json::json;
 
 use self::facts::Facts;

@@ -9,7 +9,7 @@
 use overlay_api::build::{labels, names};
 use overlay_api::k8s::pod_json::{containers, list};
 use overlay_api::resource::{ApplicationFiles, SidecarStatus, quantity_units};
-use overlay_service::stderr::print_line;
+use overlay_process::stderr::print_line;
 use serde_json::Value;
 
 use super::conflicts::{self, History};

@@ -16,8 +16,8 @@ use overlay_api::k8s::client_error::{ConnectError, describe};
 use overlay_api::k8s::cluster::ClusterArgs;
 use overlay_api::k8s::{read, server_version};
 use overlay_api::resource::{ApplicationFiles, OverlayNode, Resources, SidecarStatus, quantity_units};
+use overlay_process::stderr::print_line;
 use overlay_protocol::identity::TopicFilter;
-use overlay_service::stderr::print_line;
 
 use super::workload::Mesh;
 

@@ -41,8 +41,8 @@ use std::process::ExitCode;
 use overlay_api::build::names;
 use overlay_api::k8s::cluster::ClusterArgs;
 use overlay_api::manifest;
-use overlay_service::stderr::print_line;
-use overlay_service::stdout::write_text;
+use overlay_process::stderr::print_line;
+use overlay_process::stdout::write_text;
 
 use self::error::InjectError;
 use self::injection::Injection;

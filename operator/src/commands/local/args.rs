@@ -59,7 +59,7 @@ pub struct Args {
     #[arg(long)]
     pub exit_when_ready: bool,
     /// How long --exit-when-ready and COMMAND wait for the mesh, such as 60s or 1m30s
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = overlay_service::duration::parse_any, requires = "waits")]
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = overlay_process::duration::parse_any, requires = "waits")]
     pub ready_timeout: Duration,
     /// Format of standard output [default: table on a terminal, otherwise plain]
     #[arg(long, value_name = "FORMAT", value_enum)]

@@ -10,7 +10,7 @@ use std::fs;
 use std::path::Path;
 
 use overlay_files::follower::has_version;
-use overlay_transport::restart;
+use overlay_transport::system::restart;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use overlay_api::build::{self, names};
 use overlay_api::manifest::{self, Loaded, ManifestError, Stamp};
 use overlay_api::resource::{CertificateSource, NewTemplates, OverlayNode};
-use overlay_service::stderr::print_line;
+use overlay_process::stderr::print_line;
 
 use super::config_maps::{self, Entries};
 use super::differences;

@@ -45,8 +45,8 @@ use std::process::ExitCode;
 pub use args::Args;
 pub use output::OutputFormat;
 use overlay_api::resource::OverlayNode;
-use overlay_service::stderr::{self, Escaped, print_line};
-use overlay_service::stdout::write_text;
+use overlay_process::stderr::{self, Escaped, print_line};
+use overlay_process::stdout::write_text;
 pub use token_root::{TokenRootError, token_root};
 pub(crate) use wait::Wait;
 

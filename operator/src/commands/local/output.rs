@@ -3,7 +3,7 @@
 
 use std::io::{self, Write};
 
-use overlay_service::terminal::escape;
+use overlay_process::terminal::escape;
 
 use super::events::Event;
 use super::log::{self, Severity};

@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 
 use overlay_api::build::{LOCAL_STORAGE, names};
 use overlay_api::resource::OverlayNode;
-use overlay_service::stderr::print_line;
+use overlay_process::stderr::print_line;
 use rustix::fs::{FlockOperation, flock, statfs};
 use rustix::io::Errno;
 

@@ -9,9 +9,9 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::OptionFuture;
 use overlay_files::Notice;
+use overlay_process::signals::Signals;
 use overlay_protocol::object::ONLY_COPIES_LOG_TARGET;
-use overlay_service::signals::Signals;
-use overlay_transport::restart;
+use overlay_transport::system::restart;
 use rustix::process::Signal;
 use tokio::signal::unix::SignalKind;
 use tokio::sync::{mpsc, watch};

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use overlay_service::table;
+use overlay_process::table;
 
 use super::lifecycle::{Lifecycle, Phase};
 

@@ -9,7 +9,7 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
-use overlay_service::stderr::print_line;
+use overlay_process::stderr::print_line;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 
 /// This program, also after its file was replaced.

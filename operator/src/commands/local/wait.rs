@@ -15,7 +15,7 @@ use overlay_api::resource::OverlayNode;
 use overlay_client::{Client, ObjectName, Topic, TopicFilter, Value, ValueError, Values};
 use overlay_files::source::{Snapshot, SyncError};
 use overlay_files::status::{FollowerState, Goal, KeyStatus, Survey, Verdict};
-use overlay_service::stderr::print_line;
+use overlay_process::stderr::print_line;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::config_maps::Entries;

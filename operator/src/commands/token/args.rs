@@ -151,7 +151,7 @@ fn refuse_topics(_: &str) -> Result<Infallible, &'static str> {
 }
 
 fn lifetime(text: &str) -> Result<Duration, String> {
-    let duration = overlay_service::duration::parse_any(text).map_err(|error| error.to_string())?;
+    let duration = overlay_process::duration::parse_any(text).map_err(|error| error.to_string())?;
     if (Duration::from_secs(1)..=MAX_LIFETIME).contains(&duration) {
         Ok(duration)
     } else {

@@ -22,11 +22,11 @@ use overlay_api::k8s::cluster::ClusterArgs;
 use overlay_api::manifest::{self, Manifest};
 use overlay_api::resource::OverlayNode;
 use overlay_api::trust::{TokenRoot, Zeroizing};
+use overlay_process::stderr::print_line;
+use overlay_process::stdout::write_text;
 use overlay_protocol::frame::MAX_TOKEN_BYTES;
 use overlay_protocol::grant::{Claims, LOCAL_SUBJECT, MAX_CLAIM_ENTRIES};
 use overlay_protocol::identity::SpiffeId;
-use overlay_service::stderr::print_line;
-use overlay_service::stdout::write_text;
 
 use self::error::option;
 use crate::commands::local;

@@ -16,8 +16,8 @@ use overlay_api::k8s::client_error::{self, ConnectError};
 use overlay_api::k8s::cluster::ClusterArgs;
 use overlay_api::key_secrets::{KeyKind, TRUST_ONLY, TRUST_ONLY_SOON, TrustState, text};
 use overlay_api::trust::{Ca, TrustError};
-use overlay_service::stderr::print_line;
-use overlay_service::stdout::write_text;
+use overlay_process::stderr::print_line;
+use overlay_process::stdout::write_text;
 
 use self::copies::{Change, Goal};
 

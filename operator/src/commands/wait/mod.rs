@@ -27,9 +27,9 @@ use overlay_api::k8s::config_map;
 use overlay_api::k8s::namespace;
 use overlay_api::k8s::read;
 use overlay_api::resource::{OverlayNode, mistyped};
-use overlay_service::stderr::print_line;
-use overlay_service::stdout::write_text;
-use overlay_service::terminal::escape;
+use overlay_process::stderr::print_line;
+use overlay_process::stdout::write_text;
+use overlay_process::terminal::escape;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::leader::Leader;
@@ -84,7 +84,7 @@ pub struct Args {
     #[arg(long, short, value_name = "FILE|DIR", conflicts_with_all = ["expect", "kubeconfig", "context"])]
     file: Vec<std::path::PathBuf>,
     /// When to give up, such as 60s or 1m30s [default: 5m, or for a rollout 7m plus its steps]
-    #[arg(long, value_name = "DURATION", value_parser = overlay_service::duration::parse_any)]
+    #[arg(long, value_name = "DURATION", value_parser = overlay_process::duration::parse_any)]
     timeout: Option<Duration>,
     #[command(flatten)]
     cluster: ClusterArgs,

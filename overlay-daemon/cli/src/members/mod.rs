@@ -14,8 +14,8 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use overlay_client::{AnySession, Client, TokenFile};
 use overlay_core::members::MeshView;
+use overlay_process::terminal::escape;
 use overlay_protocol::control::LaterOperation;
-use overlay_service::terminal::escape;
 
 use self::table::Detail;
 use super::args::SocketArgs;
@@ -94,7 +94,7 @@ async fn watch(args: &MembersArgs, mut source: Source) -> Result<(), CliError> {
             Ok(text) if is_table => print(format!("{text}\n").as_bytes())?,
             Ok(text) => print(text.as_bytes())?,
             Err(error) if is_in_place => redraw(&format!("{error}\nTrying again."), height)?,
-            Err(error) => crate::stderr::print_line(format_args!("{error}; trying again")),
+            Err(error) => overlay_process::stderr::print_line(format_args!("{error}; trying again")),
         }
         tokio::time::sleep(WATCH_INTERVAL).await;
     }

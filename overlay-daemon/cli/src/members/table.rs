@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use indicatif::HumanBytes;
 use overlay_core::members::{LinkState, Member, MemberStatus, MeshView, OwnLink};
-use overlay_service::table::align;
+use overlay_process::table::align;
 
 use super::words::{self, Condition, Fault, ascii};
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::Args;
 use overlay_client::{ObjectName, TenantId};
+use overlay_formats::time::{parse_duration, parse_ttl};
 
-use crate::cli::args::{StatusFormat, TargetArgs, content_type};
-use overlay_sidecar::format::time::{parse_duration, parse_ttl};
+use crate::args::{StatusFormat, TargetArgs, content_type};
 
 const PUT_HELP: &str = "\
 Prints the object's name once two daemons have all of it. With several files, each line also has the file's path. \
@@ -37,7 +37,7 @@ Examples:
 Exit code: 0 all objects were written, or the reader of the output is gone; 1 one was not, or there is no \
 connection; 2 wrong usage.";
 
-pub(in crate::cli) const HAS_HELP: &str = "\
+pub(crate) const HAS_HELP: &str = "\
 Prints name, size in bytes, end of the lifetime and content type, and fetches nothing. While a daemon of the mesh is \
 missing, it takes 5 s to say that an object does not exist.
 

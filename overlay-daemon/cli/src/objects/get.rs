@@ -7,10 +7,10 @@ use overlay_client::{ObjectName, ObjectReader};
 
 use super::Target;
 use super::args::GetArgs;
-use crate::cli::destination::{Destination, cannot_write, output_path};
-use crate::cli::error::CliError;
+use crate::destination::{Destination, cannot_write, output_path};
+use crate::error::CliError;
 
-pub(in crate::cli) async fn get(args: GetArgs) -> Result<(), CliError> {
+pub(crate) async fn get(args: GetArgs) -> Result<(), CliError> {
     if args.names.len() > 1 && args.output_dir.is_none() {
         return Err(CliError::Usage("several objects need --output-dir FOLDER".to_owned()));
     }

@@ -4,19 +4,19 @@ use std::cmp::Reverse;
 use std::io;
 
 use indicatif::HumanBytes;
+use overlay_formats::time::rfc3339;
+use overlay_process::stdout::write_text;
+use overlay_process::table;
 use overlay_protocol::object::Holding;
-use overlay_service::stdout::write_text;
-use overlay_service::table;
-use overlay_sidecar::format::time::rfc3339;
 use serde_json::json;
 
 use super::args::ListArgs;
 use super::objects_of;
-use crate::cli::args::StatusFormat;
-use crate::cli::connect::connect_as_admin;
-use crate::cli::error::CliError;
+use crate::args::StatusFormat;
+use crate::connect::connect_as_admin;
+use crate::error::CliError;
 
-pub(in crate::cli) async fn list(args: ListArgs) -> Result<(), CliError> {
+pub(crate) async fn list(args: ListArgs) -> Result<(), CliError> {
     let (client, token_file) = connect_as_admin(&args.common.target).await?;
     let listed = objects_of(client, &args.common).await.list().await;
     let (mut holdings, capacity) = listed.map_err(|error| CliError::from(error).with_token_file(&token_file))?;

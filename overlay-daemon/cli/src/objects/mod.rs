@@ -10,14 +10,14 @@ use std::io;
 
 use futures::{StreamExt, stream};
 use overlay_client::{Client, ObjectError, ObjectInfo, ObjectName, Objects, TokenFile};
-use overlay_service::stdout::write_text;
+use overlay_formats::object_json::ObjectJson;
+use overlay_process::stderr;
+use overlay_process::stdout::write_text;
 
 use super::args::StatusFormat;
 use super::connect::connect;
 use super::error::CliError;
 use super::progress::ProgressBars;
-use crate::stderr;
-use overlay_sidecar::format::object_json::ObjectJson;
 
 pub(super) use args::HAS_HELP;
 pub use args::{ExtendArgs, GetArgs, HasArgs, ListArgs, ObjectArgs, PutArgs, RemoveArgs};

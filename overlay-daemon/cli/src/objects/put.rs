@@ -10,8 +10,8 @@ use tokio_util::io::InspectReader;
 
 use super::Target;
 use super::args::PutArgs;
-use crate::cli::error::CliError;
-use crate::cli::stable_file::StableFile;
+use crate::error::CliError;
+use crate::stable_file::StableFile;
 
 /// Bytes that are read at a time. Each read costs a turn of another thread.
 const READ_BYTES: usize = 1 << 20;
@@ -37,7 +37,7 @@ impl Source<'_> {
     }
 }
 
-pub(in crate::cli) async fn put(args: PutArgs) -> Result<(), CliError> {
+pub(crate) async fn put(args: PutArgs) -> Result<(), CliError> {
     let paths = args.files.iter().chain(&args.file);
     let sources: Vec<_> = paths.map(|path| Source((path.as_os_str() != "-").then_some(path))).collect();
     if sources.iter().filter(|source| source.0.is_none()).count() > 1 {

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use overlay_client::{ObjectName, TenantId, Topic, TopicFilter};
-use overlay_sidecar::format::time::{parse_duration, parse_value_ttl};
-use overlay_sidecar::format::value_json::{key, keys, prefix};
+use overlay_formats::time::{parse_duration, parse_value_ttl};
+use overlay_formats::value_json::{key, keys, prefix};
 
-use crate::cli::args::{StatusFormat, TargetArgs, content_type};
+use crate::args::{StatusFormat, TargetArgs, content_type};
 
 const SET_USAGE: &str = "overlay-daemon value set [OPTIONS] <KEY> [CONTENT|--file <FILE>|--object <NAME>]";
 

@@ -1,14 +1,14 @@
 //! `overlay-daemon value fill` and `replace`.
 
 use overlay_client::{SetOptions, TopicFilter, ValueError, ValueSet, Values, Version};
-use overlay_sidecar::format::value_input::{Input, Layout};
+use overlay_formats::value_input::{Input, Layout};
+use overlay_process::stderr;
 
 use super::args::{FillArgs, ManyValuesArgs, ReplaceArgs};
 use super::export::Export;
 use super::{cannot_read, confirm_all, read_all};
-use crate::cli::error::CliError;
-use crate::cli::stable_file::StableFile;
-use crate::stderr;
+use crate::error::CliError;
+use crate::stable_file::StableFile;
 
 /// How often `replace` runs its command at most.
 const MAX_EXPORTS: usize = 5;

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use futures::future::select_all;
 use overlay_client::printable;
+use overlay_process::stderr;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::timeout;
 
 use super::read_all;
-use crate::cli::error::CliError;
-use crate::stderr;
+use crate::error::CliError;
 
 /// How long a command has to end after a signal, before it is killed.
 const GRACE: Duration = Duration::from_secs(5);

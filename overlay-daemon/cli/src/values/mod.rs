@@ -13,12 +13,12 @@ use std::path::Path;
 
 use clap::Subcommand;
 use overlay_client::{TopicFilter, printable};
-use overlay_sidecar::format::value_json::folder_hint;
+use overlay_formats::value_json::folder_hint;
+use overlay_process::stderr;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::connect::connect;
 use super::error::CliError;
-use crate::stderr;
 use args::{
     BackupArgs, DeleteArgs, DeleteLostArgs, FillArgs, GetArgs, KeyCommand, ListArgs, ReplaceArgs, RestoreArgs, SetArgs,
     WatchArgs,

@@ -4,20 +4,20 @@ use std::io::{self, IsTerminal};
 
 use futures::TryStreamExt;
 use overlay_client::{Value, ValueState, Values, Watch};
-use overlay_protocol::values::Change;
-use overlay_service::table;
-use overlay_sidecar::format::doubt::describe;
-use overlay_sidecar::format::time::rfc3339;
-use overlay_sidecar::format::value_json::Encoder;
+use overlay_formats::doubt::describe;
+use overlay_formats::time::rfc3339;
+use overlay_formats::value_json::Encoder;
+use overlay_process::stderr;
+use overlay_process::table;
+use overlay_protocol::client::values::Change;
 
 use super::args::{GetArgs, ListArgs, Until, WatchArgs};
 use super::note_folder;
-use crate::cli::args::StatusFormat;
-use crate::cli::destination::{Destination, output_path};
-use crate::cli::error::CliError;
-use crate::cli::progress::ProgressBars;
-use crate::cli::stdout;
-use crate::stderr;
+use crate::args::StatusFormat;
+use crate::destination::{Destination, output_path};
+use crate::error::CliError;
+use crate::progress::ProgressBars;
+use crate::stdout;
 
 pub(super) fn warn(state: &ValueState) {
     if let Some(doubt) = state.state().doubt {

@@ -4,19 +4,19 @@ use std::io::{self, IsTerminal};
 use std::path::Path;
 
 use overlay_client::{SetOptions, Value, Values, printable};
+use overlay_formats::readable::value_warning;
+use overlay_process::stderr;
 use overlay_protocol::values::MAX_CONTENT_BYTES;
-use overlay_sidecar::format::readable::value_warning;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio_util::io::InspectReader;
 
 use super::args::{DeleteArgs, DeleteLostArgs, SetArgs};
 use super::{READ_BYTES, cannot_read, confirm_all, note_folder};
-use crate::cli::error::CliError;
-use crate::cli::json;
-use crate::cli::progress::ProgressBars;
-use crate::cli::stable_file::StableFile;
-use crate::cli::{stdout, text_reader};
-use crate::stderr;
+use crate::error::CliError;
+use crate::json;
+use crate::progress::ProgressBars;
+use crate::stable_file::StableFile;
+use crate::{stdout, text_reader};
 
 /// `--json` holds the content in memory, to check all of it before anything is stored.
 const MAX_JSON_BYTES: usize = 256 << 20;

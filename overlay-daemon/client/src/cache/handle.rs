@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use overlay_protocol::identity::{TenantId, Topic};
-use overlay_transport::restart::after_panics;
+use overlay_transport::system::restart::after_panics;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;

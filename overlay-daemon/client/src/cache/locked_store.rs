@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 
 use overlay_protocol::time::{Millis, Time};
-use overlay_transport::clock::Clock;
+use overlay_transport::system::clock::Clock;
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
 

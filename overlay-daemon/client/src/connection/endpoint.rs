@@ -11,8 +11,8 @@ use futures::{FutureExt, StreamExt};
 use overlay_protocol::compress::MAX_RATIO;
 use overlay_protocol::config::Tls;
 use overlay_protocol::identity::{Incarnation, SpiffeId};
-use overlay_transport::clock::Clock;
 use overlay_transport::credentials::{ClientKeyReader, ClientKeys, KmsError};
+use overlay_transport::system::clock::Clock;
 use overlay_transport::{
     DialError, DialStage, QuicEndpoints, Target, TransportConfig, dial, dial_quic, first_success, resolve_or_stale,
 };

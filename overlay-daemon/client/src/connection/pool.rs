@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use overlay_sync::{ByteCounter, CountedBytes};
+use overlay_shared_state::{ByteCounter, CountedBytes};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 

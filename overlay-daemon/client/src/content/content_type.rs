@@ -28,7 +28,7 @@ pub fn flag_warning(named: &str, content: &[u8]) -> Option<&'static str> {
         return None;
     }
     // Text with a byte order mark is decoded. Other text must be UTF-8.
-    let text = overlay_transport::text::decode(content.to_vec()).ok()?;
+    let text = overlay_transport::system::text::decode(content.to_vec()).ok()?;
     let word = text.trim().trim_matches(['"', '\'']);
     FLAG_WORDS.iter().any(|flag| word.eq_ignore_ascii_case(flag)).then_some(FLAG_WARNING)
 }

@@ -9,7 +9,7 @@ use overlay_protocol::control::{LaterOperation, json};
 use overlay_protocol::frame::{AppProto, Flags};
 use overlay_protocol::identity::Incarnation;
 use overlay_protocol::object::ObjectRecord;
-use overlay_transport::backoff::Backoff;
+use overlay_transport::system::backoff::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::handle::Objects;

@@ -7,11 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use overlay_protocol::client::subscriber::{self, Position, Start, SubscriptionState};
+use overlay_protocol::doubt::Doubt;
 use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_protocol::identity::{Incarnation, TenantId, TopicFilter};
-use overlay_protocol::subscriber::{self, Doubt, Position, Start, SubscriptionState};
 use overlay_protocol::time::Time;
-use overlay_transport::backoff::Backoff;
+use overlay_transport::system::backoff::Backoff;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::connection::endpoint::{ConnectError, Connector};

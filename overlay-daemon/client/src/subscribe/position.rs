@@ -3,9 +3,9 @@
 use std::fmt;
 use std::str::FromStr;
 
+use overlay_protocol::client::subscriber;
 use overlay_protocol::identity::Incarnation;
 use overlay_protocol::message::MessageId;
-use overlay_protocol::subscriber;
 
 /// A place in what a subscription delivers, for [`Client::resume`](crate::Client::resume). Its text can be saved, and
 /// read in another process. It has at most 2 KiB.

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
+use overlay_protocol::client::subscriber::{self, Message, Start};
 use overlay_protocol::counts::Serial;
 use overlay_protocol::identity::{Incarnation, Topic, TopicFilter};
-use overlay_protocol::subscriber::{self, Message, Start};
 
 use super::driver::{Driver, Outcome, SubscribeError};
 use super::position::{Checkpoint, Position};
@@ -84,7 +84,7 @@ pub enum Update {
 #[non_exhaustive]
 pub struct State {
     pub position: subscriber::Position,
-    pub doubt: Option<subscriber::Doubt>,
+    pub doubt: Option<overlay_protocol::doubt::Doubt>,
     /// After this time, the absence of a doubt proves nothing.
     pub current_until_unix_ms: u64,
     /// The number of the message, if the update is one.

@@ -10,11 +10,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use futures::FutureExt;
+use overlay_protocol::client::values::{MAX_WATCHED_KEYS, Mirror, MirrorId, Reader, ReaderId, StaleSession, View};
 use overlay_protocol::identity::{TenantId, TopicFilter};
 use overlay_protocol::time::{Millis, Time};
-use overlay_protocol::values::{MAX_WATCHED_KEYS, Mirror, MirrorId, Reader, ReaderId, StaleSession, Update, View};
-use overlay_transport::clock::Clock;
-use overlay_transport::restart::catch_panic;
+use overlay_protocol::values::Update;
+use overlay_transport::system::clock::Clock;
+use overlay_transport::system::restart::catch_panic;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;

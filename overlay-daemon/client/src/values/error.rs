@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use overlay_protocol::values::{StaleSession, WriteError};
+use overlay_protocol::client::values::StaleSession;
+use overlay_protocol::values::WriteError;
 
 use crate::error::{Rejection, SessionError};
 use crate::objects::ObjectError;

@@ -6,14 +6,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use overlay_protocol::client::values::{self, Drafts, View, Write, WriteId};
 use overlay_protocol::control::json;
 use overlay_protocol::counts::Cause;
 use overlay_protocol::frame::Flags;
 use overlay_protocol::identity::{Incarnation, Topic, TopicFilter};
 use overlay_protocol::time::Time;
-use overlay_protocol::values::{
-    self, Drafts, Entry, Request, Scope, Update, Version, View, Write, WriteError, WriteId,
-};
+use overlay_protocol::values::{Entry, Request, Scope, Update, Version, WriteError};
 use tokio::time::{Instant, timeout};
 
 use super::error::{MALFORMED, ValueError};

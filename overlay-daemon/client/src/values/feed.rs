@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
+use overlay_protocol::client::values::MirrorId;
 use overlay_protocol::identity::{TenantId, TopicFilter};
-use overlay_protocol::values::MirrorId;
 use tokio::sync::{Notify, watch};
 
 use super::error::ValueError;

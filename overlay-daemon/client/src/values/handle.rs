@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_protocol::client::values::View;
 use overlay_protocol::identity::TenantId;
-use overlay_protocol::values::View;
-use overlay_sync::ByteCounter;
+use overlay_shared_state::ByteCounter;
 use overlay_transport::credentials::ClientKeyReader;
 
 use super::cache::Cache;

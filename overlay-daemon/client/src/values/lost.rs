@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use overlay_protocol::client::values::{Answer, Mirror};
 use overlay_protocol::identity::{Topic, TopicFilter};
-use overlay_protocol::values::{Answer, CURRENT_MS, Kind, Mirror, Unknown};
+use overlay_protocol::values::{CURRENT_MS, Kind, Unknown};
 use tokio::time::sleep;
 
 use super::error::ValueError;

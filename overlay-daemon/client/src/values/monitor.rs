@@ -4,10 +4,10 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use overlay_protocol::client::values::State;
 use overlay_protocol::counts::Cause;
 use overlay_protocol::time::Millis;
-use overlay_protocol::values::State;
-use overlay_transport::clock::Clock;
+use overlay_transport::system::clock::Clock;
 use tokio::sync::Notify;
 
 use crate::currency::{Currency, NotCurrent, wait_for};

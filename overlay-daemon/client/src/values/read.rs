@@ -7,9 +7,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_protocol::client::values::{Answer, Mirror};
 use overlay_protocol::control::MAX_TOPICS;
 use overlay_protocol::identity::{Topic, TopicFilter};
-use overlay_protocol::values::{Answer, Entry, Mirror, Unknown};
+use overlay_protocol::values::{Entry, Unknown};
 use tokio::time::{Instant, timeout};
 
 use super::cache::CopyRoom;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use overlay_transport::backoff::Backoff;
+use overlay_transport::system::backoff::Backoff;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::ValueError;

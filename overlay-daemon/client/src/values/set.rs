@@ -1,8 +1,9 @@
 //! Collects many values for one request, already in the compact form in which they are sent.
 
+use overlay_protocol::client::values::Drafts;
 use overlay_protocol::identity::Topic;
 use overlay_protocol::object::ObjectName;
-use overlay_protocol::values::{Drafts, Entry, Kind, MAX_CONTENT_BYTES};
+use overlay_protocol::values::{Entry, Kind, MAX_CONTENT_BYTES};
 
 use super::error::ValueError;
 use crate::content::stored_type;

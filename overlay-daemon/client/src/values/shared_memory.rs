@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use overlay_sync::{ByteCounter, CountedBytes};
+use overlay_shared_state::{ByteCounter, CountedBytes};
 
 use crate::connection::session::SESSION_BYTES;
 

@@ -3,8 +3,9 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use overlay_protocol::client::values::{self, WriteId};
 use overlay_protocol::object::ObjectName;
-use overlay_protocol::values::{self, Entry, NEVER, Unknown, Version, WriteId};
+use overlay_protocol::values::{Entry, NEVER, Unknown, Version};
 
 use crate::doubt::Doubt;
 

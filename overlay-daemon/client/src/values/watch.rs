@@ -6,9 +6,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use overlay_protocol::client::values::{self, Mirror, ReadError, Reader};
 use overlay_protocol::identity::TopicFilter;
 use overlay_protocol::time::Time;
-use overlay_protocol::values::{self, Kind, Mirror, ReadError, Reader};
+use overlay_protocol::values::Kind;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 

@@ -5,9 +5,10 @@
 
 use std::pin::pin;
 
+use overlay_protocol::client::values::{Drafts, Write};
 use overlay_protocol::identity::{MAX_TOPIC_BYTES, Topic, TopicFilter};
 use overlay_protocol::object::ObjectName;
-use overlay_protocol::values::{Drafts, Entry, Kind, MAX_CONTENT_BYTES, Scope, Version, Write};
+use overlay_protocol::values::{Entry, Kind, MAX_CONTENT_BYTES, Scope, Version};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::error::{MALFORMED, ValueError};

@@ -21,17 +21,17 @@
 //! that has arisen meanwhile. After a 429, a client asks with the Begin alone whether the message would pass, and uploads
 //! it only then.
 //!
-//! `node/limits/admission.rs` applies the quotas, together with the limits on sessions and memory.
-//! `node/publish/bottlenecks.rs` calls the throttle. `docs/design/flow-control.md` says how gossip finds out that
+//! `daemon/limits/admission.rs` applies the quotas, together with the limits on sessions and memory.
+//! `daemon/publish/bottlenecks.rs` calls the throttle. `docs/design/flow-control.md` says how gossip finds out that
 //! daemons have fallen behind.
 //!
 //! Other modules answer 429 when a resource of their own is used up:
 //!
 //! | Resource | Where |
 //! | --- | --- |
-//! | sessions, and memory for unread answers | `node/limits/admission.rs` |
-//! | a session's useless frames, and its streams | `node/limits/flow_control.rs`, `session.rs` |
-//! | requests for objects, and capacity for them | `transfer/client.rs`, `transfer/copies/capacity.rs` |
+//! | sessions, and memory for unread answers | `daemon/limits/admission.rs` |
+//! | a session's useless frames, and its streams | `daemon/limits/flow_control.rs`, `session.rs` |
+//! | requests for objects, and capacity for them | `objects/requests/client.rs`, `objects/copies/capacity.rs` |
 //! | capacity for values, and their pending writes | `values/storage/capacity.rs`, `values/writes/` |
 
 pub(crate) mod request_kind;

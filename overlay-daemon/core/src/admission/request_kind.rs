@@ -4,7 +4,7 @@
 //! write, which limits bind it, and under which route it is timed. `docs/limits.md` has the same table for users.
 //!
 //! Requests per second and in flight are limited at three levels: the session, the application and the daemon.
-//! `node/limits/admission.rs` applies the rules.
+//! `daemon/limits/admission.rs` applies the rules.
 
 use crate::route::Route;
 

@@ -1,17 +1,17 @@
 //! The state machine of one daemon. It handles incoming frames and timeouts, and decides which frames to send.
 //!
-//! A [`Node`] has no sockets and no clock. The *shell*, which is the tokio code that owns both, calls:
+//! A [`Daemon`] has no sockets and no clock. The *shell*, which is the tokio code that owns both, calls:
 //!
-//! 1. The `handle_*` method for what happened: a connection has authenticated ([`Node::handle_open`]), a
-//!    frame arrived ([`Node::handle_frame`]), a writer has sent its batch ([`Node::handle_sent`]), or a
-//!    connection is gone ([`Node::handle_closed`]).
-//! 2. [`Node::handle_timeout`], when [`Node::poll_timeout`] is due.
-//! 3. [`Node::poll_transmit`] until it returns None. Each batch goes to its session's writer, which gets
-//!    the next one only after [`Node::handle_sent`].
-//! 4. [`Node::poll_output`] until it returns None. The shell carries out each [`Output`].
+//! 1. The `handle_*` method for what happened: a connection has authenticated ([`Daemon::handle_open`]), a
+//!    frame arrived ([`Daemon::handle_frame`]), a writer has sent its batch ([`Daemon::handle_sent`]), or a
+//!    connection is gone ([`Daemon::handle_closed`]).
+//! 2. [`Daemon::handle_timeout`], when [`Daemon::poll_timeout`] is due.
+//! 3. [`Daemon::poll_transmit`] until it returns None. Each batch goes to its session's writer, which gets
+//!    the next one only after [`Daemon::handle_sent`].
+//! 4. [`Daemon::poll_output`] until it returns None. The shell carries out each [`Output`].
 //!
 //! ```
-//! use overlay_core::node::{NewSession, Node, Output, SessionId};
+//! use overlay_core::daemon::{NewSession, Daemon, Output, SessionId};
 //! use overlay_protocol::config::{DaemonConfig, KeyExchange, PeersConfig, Profile, Tls, Token, FORMAT};
 //! use overlay_protocol::control::{Hello, HelloReply, json, parse};
 //! use overlay_protocol::frame::{AppProto, Flags, Frame};
@@ -26,20 +26,20 @@
 //! let peers = PeersConfig::new("mesh-0", vec![]);
 //! let identity = "spiffe://example.org/ns/default/overlaynode/mesh".parse()?;
 //! let time = Time { now: Millis(0), unix_ms: 1_700_000_000_000 };
-//! let mut node = Node::new(config, &peers, identity, Incarnation(1), time.now);
+//! let mut daemon = Daemon::new(config, &peers, identity, Incarnation(1), time.now);
 //!
 //! // A local client connects and says HELLO.
 //! let client = SessionId(1);
-//! assert!(node.handle_open(client, NewSession::local(Millis(3_000)), time.now));
+//! assert!(daemon.handle_open(client, NewSession::local(Millis(3_000)), time.now));
 //! let hello = Frame::new(Flags::REQ, AppProto::CONTROL, TenantId(0), 1, json(&Hello::default()));
-//! node.handle_frame(client, hello, None, time);
+//! daemon.handle_frame(client, hello, None, time);
 //!
 //! // The shell sends the answer, and learns that the session is established.
-//! let (to, batch) = node.poll_transmit(time.now).ok_or("nothing to send")?;
+//! let (to, batch) = daemon.poll_transmit(time.now).ok_or("nothing to send")?;
 //! assert_eq!((to, batch[0].code), (client, 200));
 //! assert!(parse::<HelloReply>(&batch[0].payload).is_some());
-//! node.handle_sent(client, time.now);
-//! assert_eq!(node.poll_output(), Some(Output::Established(client)));
+//! daemon.handle_sent(client, time.now);
+//! assert_eq!(daemon.poll_output(), Some(Output::Established(client)));
 //! # Ok(())
 //! # }
 //! ```
@@ -54,13 +54,13 @@
 //! | peer | Another daemon that the peers file lists. It is *connected* if it has a session, and *ready* if gossip flows in both directions. |
 //! | link | The gossip session with a peer. |
 //! | application | A client identity that the configuration gives a name. All other clients are *unnamed*. |
-//! | engine | A state machine for one kind of data: messages ([`crate::gossip`]), values ([`crate::values`]) or objects ([`crate::transfer`]). The node owns the first two. The shell runs the object engine on another thread. |
+//! | engine | A state machine for one kind of data: messages ([`crate::gossip`]), values ([`crate::values`]) or objects ([`crate::objects`]). The `Daemon` owns the first two. The shell runs the object engine on another thread. |
 //! | record | The binary payload of a frame. A field named `records` holds the version of their format. |
 //! | incarnation | A random number that identifies one process of a daemon. |
 //! | current, doubt | A daemon is *current* unless it has a *doubt*: a reason why it may be missing data. |
 //! | working memory | The part of the memory budget that stored objects and values leave, for sessions, queues and messages. |
 //! | shed | To reject writes, because the daemon is overloaded. Reads are still served. |
-//! | drain | The graceful shutdown: see [`Node::handle_drain`]. |
+//! | drain | The graceful shutdown: see [`Daemon::handle_drain`]. |
 //! | confirm | A peer *confirms* a published message when it has a copy. The publisher's answer waits for that. |
 //! | upload | A message of over 64 KiB, which arrives as a `Begin` record followed by chunks. |
 //! | slot | One unit of a limit on requests in flight. |
@@ -72,7 +72,7 @@
 //!
 //! # Modules
 //!
-//! [`Node`] dispatches each input, and coordinates the modules that it concerns. Those up to `publish` own most of the
+//! [`Daemon`] dispatches each input, and coordinates the modules that it concerns. Those up to `publish` own most of the
 //! state, and each depends only on earlier ones:
 //!
 //! | Module | Responsibility |
@@ -84,7 +84,7 @@
 //! | `members` | the view of the whole mesh, and warnings about it |
 //! | `streams` | the delivery to subscribers, the input of the object engine, and the end of a stream |
 //! | `publish` | assembling a published message, and answering its publisher |
-//! | `handlers`, `queries`, `report` | the methods of [`Node`] that are not in this file |
+//! | `handlers`, `queries`, `report` | the methods of [`Daemon`] that are not in this file |
 
 mod model;
 mod state;
@@ -130,17 +130,17 @@ pub use crate::admission::shares::ApplicationStats;
 pub use crate::admission::throttle::throttling_advice;
 pub use crate::admission::volume::Volume;
 use crate::memory::{HistoryMemory, OtherUsage, max_history_bytes};
+use crate::objects::{Event, Naming};
 use crate::readiness::{ReadinessReport, Shedding};
 pub use crate::route::Route;
 use crate::routine::STOPPING;
-use crate::transfer::{Event, Naming};
 
-/// The latest facts that the node and the shell have reported to each other.
+/// The latest facts that the `Daemon` and the shell have reported to each other.
 #[derive(Debug, Default)]
 struct Observed {
-    /// The shell's last verdict on readiness, for the node's report.
+    /// The shell's last verdict on readiness, for the `Daemon`'s report.
     readiness: ReadinessReport,
-    /// When this daemon's certificate and token expire, for the node's report.
+    /// When this daemon's certificate and token expire, for the `Daemon`'s report.
     expiry: Option<CredentialExpiry>,
     /// Bytes of the shell's read buffers.
     reader_memory: u64,
@@ -152,7 +152,7 @@ struct Observed {
 
 /// The state machine of a daemon. See the [module's documentation](self) for the order of calls.
 #[derive(Debug)]
-pub struct Node {
+pub struct Daemon {
     cx: Context,
     peering: Peering,
     transfers: TransferSessions,
@@ -164,7 +164,7 @@ pub struct Node {
     next_tick_at: Millis,
 }
 
-impl Node {
+impl Daemon {
     /// A daemon without sessions. `incarnation` is random, and seeds the jitter of its retries.
     #[must_use]
     pub fn new(
@@ -346,7 +346,7 @@ impl Node {
     /// Starts the drain: the daemon refuses new sessions and writes. Subscriptions end after the messages that are
     /// queued for them.
     ///
-    /// The shell keeps driving the node while the engines hand their data over to peers. It calls `handle_shutdown`
+    /// The shell keeps driving the `Daemon` while the engines hand their data over to peers. It calls `handle_shutdown`
     /// once `is_drained` holds, or when the drain takes too long.
     pub fn handle_drain(&mut self) {
         self.cx.is_draining = true;
@@ -403,7 +403,7 @@ impl Node {
     /// Replaces the trusted token keys. Streams whose token was signed with another key end.
     ///
     /// `generation` numbers the sets of keys. The shell verifies tokens, and may use a new set before this call
-    /// arrives. The number lets the node tell a key of such a newer set from a removed key.
+    /// arrives. The number lets the `Daemon` tell a key of such a newer set from a removed key.
     pub fn handle_keys(&mut self, generation: u64, keys: BTreeSet<TokenKey>) {
         for stream in self.streams.tokens.handle_keys(generation, keys) {
             self.revoke(stream, &KEY_REMOVED);

@@ -8,11 +8,11 @@ use overlay_protocol::session::State;
 use overlay_protocol::time::Millis;
 use overlay_protocol::values::ValueStats;
 
-use super::Node;
+use super::Daemon;
 use super::model::events::{GossipFrames, SessionId};
 use crate::gossip::GossipStats;
 
-impl Node {
+impl Daemon {
     /// Statistics of the value engine.
     #[must_use]
     pub fn value_stats(&self) -> ValueStats {

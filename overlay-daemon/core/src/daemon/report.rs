@@ -11,7 +11,7 @@ use overlay_protocol::time::Millis;
 use overlay_protocol::transport::Transport;
 use serde_json::json;
 
-use super::Node;
+use super::Daemon;
 use super::members::Overload;
 use super::model::events::SessionId;
 use super::state::session_state::{SessionKind, SessionState, StreamKind};
@@ -23,7 +23,7 @@ use crate::members::Trouble;
 /// The version of the report. New members don't change it.
 const REPORT_FORMAT: u32 = 1;
 
-impl Node {
+impl Daemon {
     /// The JSON object that answers the admin protocol's `sessions`.
     pub(super) fn report(&self, now: Millis) -> Bytes {
         let sessions: Vec<_> = self.cx.sessions.iter().map(|(id, state)| self.session_report(id, state, now)).collect();

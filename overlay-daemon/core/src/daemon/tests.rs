@@ -47,8 +47,8 @@ fn begin(size: usize, hash: Digest) -> Publish {
 }
 
 /// Sends a record on a client's stream.
-fn publish(sim: &mut Sim, node: usize, client: SessionId, corr_id: u64, record: &Publish) {
-    sim.client_sends(node, client, Frame::new(Flags::REQ, AppProto::PUBSUB, TenantId(0), corr_id, record.encode()));
+fn publish(sim: &mut Sim, daemon: usize, client: SessionId, corr_id: u64, record: &Publish) {
+    sim.client_sends(daemon, client, Frame::new(Flags::REQ, AppProto::PUBSUB, TenantId(0), corr_id, record.encode()));
 }
 
 fn delivered(frames: &[Frame]) -> Vec<Record> {
@@ -71,9 +71,9 @@ fn two_daemons_that_dial_each_other_keep_one_session() {
     sim.dial(0, 1);
     sim.dial(1, 0);
     sim.run(100);
-    assert_eq!((sim.nodes[0].connected_peers(), sim.nodes[1].connected_peers()), (1, 1));
+    assert_eq!((sim.daemons[0].connected_peers(), sim.daemons[1].connected_peers()), (1, 1));
     assert_eq!(
-        (sim.nodes[0].cx.sessions.len(), sim.nodes[1].cx.sessions.len()),
+        (sim.daemons[0].cx.sessions.len(), sim.daemons[1].cx.sessions.len()),
         (1, 1),
         "one of the two sessions is left"
     );
@@ -85,10 +85,10 @@ fn a_daemon_closes_a_session_with_itself() {
     let own =
         Peer { name: "self".into(), address: sim::address(0), identity: sim::identity(0), transport: Transport::Tcp };
     let clock = sim.clock();
-    sim.nodes[0].handle_peers(PeerTable::new(&[own]), clock);
+    sim.daemons[0].handle_peers(PeerTable::new(&[own]), clock);
     sim.dial(0, 0);
     sim.run(100);
-    assert_eq!((sim.nodes[0].cx.sessions.len(), sim.nodes[0].connected_peers()), (0, 0));
+    assert_eq!((sim.daemons[0].cx.sessions.len(), sim.daemons[0].connected_peers()), (0, 0));
 }
 
 /// P-5: every message reaches every daemon, even if the fan-out is far below the number of peers.
@@ -96,7 +96,7 @@ fn a_daemon_closes_a_session_with_itself() {
 fn a_message_reaches_every_daemon_once() {
     let mut sim = Sim::with(8, |config| config.gossip.fanout = 2);
     sim.full_mesh();
-    let subscribers: Vec<_> = (0..8).map(|node| sim.subscriber(node)).collect();
+    let subscribers: Vec<_> = (0..8).map(|daemon| sim.subscriber(daemon)).collect();
     let publisher = sim.publisher(3);
     for n in 0..50 {
         publish(&mut sim, 3, publisher, 1, &message(format!("m{n}")));
@@ -104,12 +104,12 @@ fn a_message_reaches_every_daemon_once() {
     }
     sim.run(2_000);
     let want: Vec<String> = (0..50).map(|n| format!("m{n}")).collect();
-    for (node, client) in subscribers.iter().enumerate() {
-        let mut got = texts(&sim.client_frames(node, *client));
+    for (daemon, client) in subscribers.iter().enumerate() {
+        let mut got = texts(&sim.client_frames(daemon, *client));
         got.sort_by_key(|text| text[1..].parse::<u32>().unwrap());
-        assert_eq!(got, want, "daemon {node}");
+        assert_eq!(got, want, "daemon {daemon}");
     }
-    let duplicates: u64 = sim.nodes.iter().map(|node| node.gossip_stats().duplicates).sum();
+    let duplicates: u64 = sim.daemons.iter().map(|daemon| daemon.gossip_stats().duplicates).sum();
     assert!(duplicates < 50 * 8 / 4, "the tree is not stable: {duplicates} duplicates for 350 deliveries");
 }
 
@@ -121,7 +121,7 @@ fn one_mebibyte_arrives_complete_in_chunks() {
     sim.dial(0, 1);
     sim.dial(1, 2);
     sim.run(100);
-    let subscribers: Vec<_> = (0..3).map(|node| sim.subscriber(node)).collect();
+    let subscribers: Vec<_> = (0..3).map(|daemon| sim.subscriber(daemon)).collect();
     let publisher = sim.publisher(0);
     let payload: Bytes = (0..1_048_576_u32).map(|n| (n % 251) as u8).collect::<Vec<_>>().into();
     let hash = overlay_protocol::message::digest(&payload);
@@ -131,16 +131,16 @@ fn one_mebibyte_arrives_complete_in_chunks() {
     }
     sim.run(1_000);
     assert_eq!(sim.client_frames(0, publisher).last().map(|f| (f.code, f.payload.len())), Some((200, 32)));
-    for (node, client) in subscribers.iter().enumerate() {
+    for (daemon, client) in subscribers.iter().enumerate() {
         let mut bytes = Vec::new();
-        for record in delivered(&sim.client_frames(node, *client)) {
+        for record in delivered(&sim.client_frames(daemon, *client)) {
             match record {
                 Record::Begin { envelope, .. } => assert_eq!(envelope.hash, hash),
                 Record::Chunk(piece) => bytes.extend_from_slice(&piece.bytes),
                 other => panic!("{other:?}"),
             }
         }
-        assert_eq!(bytes, payload, "daemon {node}");
+        assert_eq!(bytes, payload, "daemon {daemon}");
     }
 }
 
@@ -189,7 +189,7 @@ fn a_reader_that_ends_a_stream_for_each_object_gets_its_whole_rate() {
         sim.client_sends_frame(0, client, frame(Flags::START, get.clone()), Some(grant.clone()));
         sim.client_sends_frame(0, client, frame(Flags::END, Bytes::new()), None);
         if number % 10 == 0 {
-            sim.nodes[0].poll_object_events();
+            sim.daemons[0].poll_object_events();
             sim.run(1);
         }
     }
@@ -362,10 +362,10 @@ fn shedding_rejects_writes_and_draining_ends_subscriptions() {
     let subscriber = sim.subscriber(0);
     let publisher = sim.publisher(0);
     publish(&mut sim, 0, publisher, 1, &message("a"));
-    sim.nodes[0].handle_readiness(ReadinessReport::default(), Shedding::ForLoad);
+    sim.daemons[0].handle_readiness(ReadinessReport::default(), Shedding::ForLoad);
     publish(&mut sim, 0, publisher, 1, &message("b"));
-    sim.nodes[0].handle_readiness(ReadinessReport::default(), Shedding::Off);
-    sim.nodes[0].handle_drain();
+    sim.daemons[0].handle_readiness(ReadinessReport::default(), Shedding::Off);
+    sim.daemons[0].handle_drain();
     publish(&mut sim, 0, publisher, 1, &message("c"));
     sim.run(50);
     let codes: Vec<u16> = sim.client_frames(0, publisher).iter().map(|frame| frame.code).collect();
@@ -385,7 +385,7 @@ fn a_silent_peer_loses_its_session_and_link() {
     sim.run(100);
     sim.blackhole(0, 1);
     sim.run(40_000);
-    assert_eq!((sim.nodes[0].connected_peers(), sim.nodes[0].cx.sessions.link_count()), (0, 0));
+    assert_eq!((sim.daemons[0].connected_peers(), sim.daemons[0].cx.sessions.link_count()), (0, 0));
     assert_eq!(
         sim.rejected(0, Reason::Timeout) + sim.rejected(1, Reason::Timeout),
         1,
@@ -405,7 +405,7 @@ fn the_report_lists_every_session() {
     let report: serde_json::Value = serde_json::from_slice(&sim.client_frames(0, client)[1].payload).unwrap();
     let kinds: Vec<_> =
         report["sessions"].as_array().unwrap().iter().map(|s| (s["kind"].clone(), s["peer"].clone())).collect();
-    assert_eq!(kinds, [("peer".into(), "node-1".into()), ("local".into(), serde_json::Value::Null)]);
+    assert_eq!(kinds, [("peer".into(), "mesh-1".into()), ("local".into(), serde_json::Value::Null)]);
 }
 
 /// Messages accepted while a peer was away reach it, even if they are many more than its lane takes at
@@ -426,7 +426,7 @@ fn a_peer_gets_all_messages_after_a_long_absence() {
     sim.dial(1, 0);
     sim.run(40_000);
     assert_eq!(texts(&sim.client_frames(1, subscriber)).len(), 6_000);
-    assert_eq!(sim.nodes[1].gossip_stats().lost, 0);
+    assert_eq!(sim.daemons[1].gossip_stats().lost, 0);
 }
 
 /// I-9: an upload without progress does not count as a request in flight forever.
@@ -436,9 +436,9 @@ fn f7_a_stalled_upload_is_rejected() {
     let publisher = sim.publisher(0);
     publish(&mut sim, 0, publisher, 1, &begin(1_048_576, [0; 32]));
     sim.run(4_000);
-    assert_eq!(sim.nodes[0].cx.sessions.requests_in_flight(), 1);
+    assert_eq!(sim.daemons[0].cx.sessions.requests_in_flight(), 1);
     sim.run(2_500);
-    assert_eq!(sim.nodes[0].cx.sessions.requests_in_flight(), 0);
+    assert_eq!(sim.daemons[0].cx.sessions.requests_in_flight(), 0);
     let piece = overlay_protocol::record::Chunk { hash: [0; 32], index: 0, bytes: vec![0; 65_536].into() };
     publish(&mut sim, 0, publisher, 1, &Publish::Chunk(piece));
     publish(&mut sim, 0, publisher, 1, &message("after"));
@@ -453,13 +453,13 @@ fn subscriptions_end_with_their_session() {
     let mut sim = Sim::new(1);
     let gone = sim.subscriber(0);
     let stays = sim.subscriber(0);
-    sim.nodes[0].handle_closed(gone);
+    sim.daemons[0].handle_closed(gone);
     let publisher = sim.publisher(0);
     publish(&mut sim, 0, publisher, 1, &message("x"));
     sim.run(20);
     assert_eq!((texts(&sim.client_frames(0, gone)).len(), texts(&sim.client_frames(0, stays)).len()), (0, 1));
-    sim.nodes[0].handle_closed(stays);
-    assert!(sim.nodes[0].streams.subscriptions.topics.is_empty());
+    sim.daemons[0].handle_closed(stays);
+    assert!(sim.daemons[0].streams.subscriptions.topics.is_empty());
 }
 
 /// If a peer rejects the gossip stream for now, it is opened again later, and the peer gets all
@@ -473,7 +473,7 @@ fn a_rejected_gossip_stream_is_retried() {
     let publisher = sim.publisher(0);
     publish(&mut sim, 0, publisher, 1, &message("early"));
     sim.run(100);
-    assert_eq!((sim.nodes[0].connected_peers(), sim.client_frames(0, publisher)[1].code), (1, 503));
+    assert_eq!((sim.daemons[0].connected_peers(), sim.client_frames(0, publisher)[1].code), (1, 503));
     sim.reject_starts = false;
     sim.run(10_000);
     let subscriber = sim.subscriber(1);
@@ -525,7 +525,7 @@ fn unread_rejections_do_not_count_as_requests_in_flight() {
     for stream in 0..20 {
         sim.client_starts(0, client, frame(Flags::END, 5 + 2 * stream), None);
     }
-    assert_eq!(sim.nodes[0].cx.sessions.get(client).unwrap().protocol.streams().count(), 1);
+    assert_eq!(sim.daemons[0].cx.sessions.get(client).unwrap().protocol.streams().count(), 1);
     for _ in 0..200 {
         publish(
             &mut sim,
@@ -535,7 +535,7 @@ fn unread_rejections_do_not_count_as_requests_in_flight() {
             &Publish::Chunk(overlay_protocol::record::Chunk { hash: [0; 32], index: 0, bytes: vec![0; 1].into() }),
         );
     }
-    assert_eq!((sim.nodes[0].cx.sessions.requests_in_flight(), sim.nodes[0].queue_utilization()), (0, 0));
+    assert_eq!((sim.daemons[0].cx.sessions.requests_in_flight(), sim.daemons[0].queue_utilization()), (0, 0));
 }
 
 /// One peer with many sessions leaves a link for every other configured peer.
@@ -545,8 +545,8 @@ fn one_peer_cannot_take_every_link() {
     let clock = sim.clock();
     for n in 0..100 {
         let id = SessionId(1_000 + n);
-        let principal = Principal::Certificate(sim.nodes[1].cx.identity.clone());
-        assert!(sim.nodes[0].handle_open(
+        let principal = Principal::Certificate(sim.daemons[1].cx.identity.clone());
+        assert!(sim.daemons[0].handle_open(
             id,
             NewSession {
                 principal,
@@ -559,14 +559,14 @@ fn one_peer_cannot_take_every_link() {
             },
             clock.now
         ));
-        let daemon = DaemonHello::new("node-1", Incarnation(1_000 + n), overlay_protocol::record::VERSION);
+        let daemon = DaemonHello::new("mesh-1", Incarnation(1_000 + n), overlay_protocol::record::VERSION);
         let hello = json(&Hello { daemon: Some(daemon), ..Hello::default() });
-        sim.nodes[0].handle_frame(id, Frame::new(Flags::REQ, AppProto::CONTROL, TenantId(0), 1, hello), None, clock);
+        sim.daemons[0].handle_frame(id, Frame::new(Flags::REQ, AppProto::CONTROL, TenantId(0), 1, hello), None, clock);
     }
     sim.dial(2, 0);
     sim.run(100);
-    assert_eq!(sim.nodes[2].connected_peers(), 1);
-    assert_eq!(sim.nodes[0].cx.sessions.link_count(), crate::gossip::MAX_LINKS);
+    assert_eq!(sim.daemons[2].connected_peers(), 1);
+    assert_eq!(sim.daemons[0].cx.sessions.link_count(), crate::gossip::MAX_LINKS);
 }
 
 /// Limits change while messages are sent: no accepted message is lost.
@@ -574,7 +574,7 @@ fn one_peer_cannot_take_every_link() {
 fn changing_limits_loses_no_message() {
     let mut sim = Sim::with(6, |config| config.gossip.fanout = 5);
     sim.full_mesh();
-    let subscribers: Vec<_> = (0..6).map(|node| sim.subscriber(node)).collect();
+    let subscribers: Vec<_> = (0..6).map(|daemon| sim.subscriber(daemon)).collect();
     let publisher = sim.publisher(0);
     for n in 0..40 {
         if n == 20 {
@@ -588,8 +588,8 @@ fn changing_limits_loses_no_message() {
         sim.run(20);
     }
     sim.run(3_000);
-    for (node, subscriber) in subscribers.into_iter().enumerate() {
-        assert_eq!(texts(&sim.client_frames(node, subscriber)).len(), 40, "daemon {node}");
+    for (daemon, subscriber) in subscribers.into_iter().enumerate() {
+        assert_eq!(texts(&sim.client_frames(daemon, subscriber)).len(), 40, "daemon {daemon}");
     }
 }
 
@@ -615,27 +615,27 @@ fn a_changed_rate_limit_applies_to_existing_sessions() {
 fn a_removed_peer_may_drain() {
     let mut sim = Sim::new(3);
     sim.full_mesh();
-    let mut table = sim.nodes[0].cx.peers.clone();
-    let left: Vec<_> = table.iter().filter(|(_, peer)| peer.name != "node-2").map(|(_, peer)| peer.clone()).collect();
+    let mut table = sim.daemons[0].cx.peers.clone();
+    let left: Vec<_> = table.iter().filter(|(_, peer)| peer.name != "mesh-2").map(|(_, peer)| peer.clone()).collect();
     table.update(&left);
-    let everyone = sim.nodes[0].cx.peers.clone();
+    let everyone = sim.daemons[0].cx.peers.clone();
     let clock = sim.clock();
-    sim.nodes[0].handle_peers(table.clone(), clock);
+    sim.daemons[0].handle_peers(table.clone(), clock);
     let subscriber = sim.subscriber(0);
     let publisher = sim.publisher(2);
     publish(&mut sim, 2, publisher, 1, &message("still here"));
     sim.run(1_000);
     assert_eq!(texts(&sim.client_frames(0, subscriber)), ["still here"]);
-    assert_eq!(sim.nodes[0].connected_peers(), 2);
+    assert_eq!(sim.daemons[0].connected_peers(), 2);
     sim.run(40_000);
-    assert_eq!(sim.nodes[0].connected_peers(), 1, "it is closed after the drain delay and timeout");
+    assert_eq!(sim.daemons[0].connected_peers(), 1, "it is closed after the drain delay and timeout");
     sim.dial(2, 0);
     sim.run(200);
-    assert_eq!(sim.nodes[0].connected_peers(), 1, "a new session of it is a client's");
+    assert_eq!(sim.daemons[0].connected_peers(), 1, "a new session of it is a client's");
     let clock = sim.clock();
-    sim.nodes[0].handle_peers(everyone, clock);
+    sim.daemons[0].handle_peers(everyone, clock);
     sim.run(200);
-    assert_eq!(sim.nodes[0].connected_peers(), 2, "it is configured again");
+    assert_eq!(sim.daemons[0].connected_peers(), 2, "it is configured again");
     sim.cut(1, 2); // only this session is left
     sim.run(11_000);
     let subscriber = sim.subscriber(0);
@@ -651,15 +651,15 @@ fn a_removed_peer_may_drain() {
 fn a_peer_that_is_added_back_keeps_its_session() {
     let mut sim = Sim::new(2);
     sim.full_mesh();
-    let everyone = sim.nodes[0].cx.peers.clone();
+    let everyone = sim.daemons[0].cx.peers.clone();
     for table in [PeerTable::default(), everyone] {
         let clock = sim.clock();
-        sim.nodes[0].handle_peers(table, clock);
+        sim.daemons[0].handle_peers(table, clock);
         sim.run(1_000);
-        assert_eq!(sim.nodes[0].connected_peers(), 1);
+        assert_eq!(sim.daemons[0].connected_peers(), 1);
     }
     sim.run(60_000);
-    assert!(sim.nodes[0].is_peer_connected(PeerIndex(0)) && sim.nodes[0].cx.sessions.len() == 1);
+    assert!(sim.daemons[0].is_peer_connected(PeerIndex(0)) && sim.daemons[0].cx.sessions.len() == 1);
 }
 
 /// The same name with another identity is another peer: the old session is closed, and the new peer is
@@ -668,19 +668,19 @@ fn a_peer_that_is_added_back_keeps_its_session() {
 fn a_peer_with_another_identity_is_another_peer() {
     let mut sim = Sim::new(2);
     sim.full_mesh();
-    let everyone = sim.nodes[0].cx.peers.clone();
+    let everyone = sim.daemons[0].cx.peers.clone();
     let mut table = everyone.clone();
     let (_, peer) = everyone.iter().next().unwrap();
     let other = "spiffe://td/ns/a/overlaynode/other".parse().unwrap();
     table.update(&[overlay_protocol::config::Peer { identity: other, ..peer.clone() }]);
     let clock = sim.clock();
-    sim.nodes[0].handle_peers(table, clock);
-    assert!(!sim.nodes[0].is_peer_connected(PeerIndex(0)), "at once, so that it is dialed");
+    sim.daemons[0].handle_peers(table, clock);
+    assert!(!sim.daemons[0].is_peer_connected(PeerIndex(0)), "at once, so that it is dialed");
     sim.run(100);
-    assert_eq!((sim.nodes[0].connected_peers(), sim.nodes[0].cx.sessions.len()), (0, 0));
+    assert_eq!((sim.daemons[0].connected_peers(), sim.daemons[0].cx.sessions.len()), (0, 0));
     let clock = sim.clock();
-    sim.nodes[0].handle_peers(everyone, clock);
+    sim.daemons[0].handle_peers(everyone, clock);
     sim.dial(0, 1);
     sim.run(200);
-    assert!(sim.nodes[0].is_peer_connected(PeerIndex(0)));
+    assert!(sim.daemons[0].is_peer_connected(PeerIndex(0)));
 }

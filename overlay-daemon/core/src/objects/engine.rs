@@ -7,24 +7,26 @@ use overlay_protocol::identity::{Incarnation, TenantId};
 use overlay_protocol::object::{CensusId, ObjectRecord, Subject};
 use overlay_protocol::time::{Millis, Time};
 
-use super::audit::Audits;
-use super::census::{Censuses, OwnAnswer, Question};
-use super::clients::Clients;
 use super::context::Context;
+use super::context::peer_streams::{DrainReports, PeerStream};
+use super::copies::role::{OFFER_WAIT_MS, RECONNECT_WAIT_MS};
+use super::copies::swarm::Stripe;
 use super::copies::{Copies, Disk, LaterFormat};
-use super::events::{Command, Event, Naming, ObjectStats, Peers, Purpose, StreamId, Warning};
-use super::key::ObjectKey;
-use super::losses::LossDetector;
+use super::discovery::census::{Censuses, OwnAnswer, Question};
+use super::discovery::roll_call::{Roll, RollCalls};
+use super::discovery::search::Search;
+use super::model::events::{Command, Event, Naming, ObjectStats, Peers, Purpose, StreamId, Warning};
+use super::model::key::ObjectKey;
 use super::pass_through::PassThroughs;
-use super::peer_streams::{DrainReports, PeerStream};
-use super::receive::{self, PieceOutcome};
-use super::role::{OFFER_WAIT_MS, RECONNECT_WAIT_MS};
-use super::roll_call::{Roll, RollCalls};
-use super::search::Search;
-use super::send::{self, SendQueue};
+use super::requests::clients::Clients;
+use super::retention::audit::Audits;
+use super::retention::keepers;
+use super::retention::leases;
+use super::retention::losses::LossDetector;
 use super::state::State;
-use super::swarm::Stripe;
-use super::{keepers, leases, stats};
+use super::stats;
+use super::transfer::receive::{self, PieceOutcome};
+use super::transfer::send::{self, SendQueue};
 
 /// How often deadlines are checked while a client or a fetch waits.
 const BUSY_TICK_MS: u64 = 20;
@@ -34,7 +36,7 @@ const IDLE_TICK_MS: u64 = 250;
 /// The result of a call of [`Engine::handle`].
 #[derive(Debug)]
 pub struct Outcome {
-    /// What the node is to do, in this order.
+    /// What the `Daemon` is to do, in this order.
     pub commands: Vec<Command>,
     /// The objects that no daemon has, each with the last value that had named it when the search began. They are
     /// reported again for as long as a value names them.

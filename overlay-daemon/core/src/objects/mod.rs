@@ -5,53 +5,42 @@
 //! the mesh when a client asks for it, fetches it piece by piece as in BitTorrent, and holds it as a *cache* for a
 //! while.
 //!
-//! The [`Engine`] stands beside the [`Node`](crate::node::Node), and the shell runs it on a thread of its own, so that
-//! no message waits for a hash or a disk. The node owns sessions and tokens. It passes on what happens on the streams
+//! The [`Engine`] stands beside the [`Daemon`](crate::daemon::Daemon), and the shell runs it on a thread of its own, so that
+//! no message waits for a hash or a disk. The `Daemon` owns sessions and tokens. It passes on what happens on the streams
 //! of objects as [`Event`]s, and carries out the engine's [`Command`]s. The engine knows a peer only by its *peer
-//! streams*: one for each tenant, which the node opens and closes.
+//! streams*: one for each tenant, which the `Daemon` opens and closes.
 //!
-//! | Question | Modules |
+//! Each module depends only on those above it:
+//!
+//! | Module | Question |
 //! | --- | --- |
-//! | Which peers are there, which objects were removed, and which ones do values name? | `peer_streams`, `removal`, `named` |
-//! | Does an object fit, and where are its bytes? | `copies` |
-//! | Where is an object, and what do all daemons say about it? | `search`, `census`, `roll_call` |
-//! | Which pieces cross which peer stream? | `swarm`, `receive`, `send`, `pass_through` |
-//! | Which two daemons keep it? | `role`, `keepers`, `audit` |
-//! | When may the object of a value be evicted, and when is it lost? | `leases`, `losses` |
-//! | What does a client's stream get next? | `lookup`, `upload`, `client`, `clients` |
+//! | `model` | What goes into the engine, and what comes out? |
+//! | `context` | Which peers are there, which objects were removed, and which ones do values name? |
+//! | `copies` | Does an object fit, where are its bytes, and which pieces does it still lack? |
+//! | `discovery` | Where is an object, and does any daemon have it at all? |
+//! | `pass_through` | How is an object served that this daemon does not store? |
+//! | `state` | What do the modules below share? |
+//! | `transfer` | Which pieces cross which peer stream? |
+//! | `retention` | Which two daemons keep an object, for how long, and when is it lost? |
+//! | `requests` | What does a client's stream get next? |
+//! | `stats`, `engine` | What does the shell call? |
 
-mod events;
-mod key;
-mod peer_streams;
-mod removal;
-mod named;
+mod model;
 mod context;
-mod pieces;
-mod swarm;
-mod role;
 mod copies;
-mod search;
-mod census;
-mod roll_call;
+mod discovery;
 mod pass_through;
 mod state;
-mod receive;
-mod send;
-mod leases;
-mod keepers;
-mod audit;
-mod losses;
-mod lookup;
-mod upload;
-mod client;
-mod clients;
+mod transfer;
+mod retention;
+mod requests;
 mod stats;
 mod engine;
 
 pub use copies::{Disk, LaterFormat};
 pub use engine::{Engine, Outcome};
-pub use events::{Command, Event, Naming, ObjectStats, Peers, Purpose, StreamId, Warning};
-pub(crate) use pieces::to_ranges;
+pub use model::events::{Command, Event, Naming, ObjectStats, Peers, Purpose, StreamId, Warning};
+pub(crate) use model::pieces::to_ranges;
 
 #[cfg(test)]
 mod tests;

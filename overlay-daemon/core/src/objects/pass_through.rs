@@ -8,11 +8,11 @@ use overlay_protocol::object::{Layout, ObjectRecord};
 use overlay_protocol::time::Millis;
 
 use super::context::Context;
-use super::events::StreamId;
-use super::key::ObjectKey;
-use super::peer_streams::MAX_QUEUED_MS;
-use super::pieces::to_ranges;
-use super::search::{MAX_HOPS, Search};
+use super::context::peer_streams::MAX_QUEUED_MS;
+use super::discovery::search::{MAX_HOPS, Search};
+use super::model::events::StreamId;
+use super::model::key::ObjectKey;
+use super::model::pieces::to_ranges;
 
 /// The most objects, and the most pieces of all of them, that are waited for. Further ones are ignored, and their
 /// readers ask again.

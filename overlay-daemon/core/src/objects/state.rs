@@ -3,15 +3,15 @@
 
 use overlay_protocol::object::{ObjectRecord, Offer, Subject};
 
-use super::census::{Censuses, OwnAnswer, Question};
 use super::context::{Context, MAX_SKEW_MS};
 use super::copies::Copies;
-use super::events::StreamId;
-use super::key::ObjectKey;
+use super::copies::role::Role;
+use super::discovery::census::{Censuses, OwnAnswer, Question};
+use super::discovery::roll_call::RollCalls;
+use super::discovery::search::Search;
+use super::model::events::StreamId;
+use super::model::key::ObjectKey;
 use super::pass_through::PassThroughs;
-use super::role::Role;
-use super::roll_call::RollCalls;
-use super::search::Search;
 
 #[derive(Debug)]
 pub(super) struct State {

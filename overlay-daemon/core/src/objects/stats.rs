@@ -1,13 +1,13 @@
 //! The shell needs figures for its metrics and its memory budget, and must know when a drain may end. They are computed
 //! from the copies each time, so that no counter can drift from the truth.
 
-use super::clients::Clients;
 use super::context::Context;
 use super::copies::LocalCopy;
-use super::events::ObjectStats;
-use super::keepers;
-use super::key::ObjectKey;
-use super::role::Role;
+use super::copies::role::Role;
+use super::model::events::ObjectStats;
+use super::model::key::ObjectKey;
+use super::requests::clients::Clients;
+use super::retention::keepers;
 use super::state::State;
 
 pub(super) fn compute(state: &State, clients: &Clients) -> ObjectStats {

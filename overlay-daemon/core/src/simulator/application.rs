@@ -3,9 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use overlay_protocol::client::feeds::Subscription;
+use overlay_protocol::client::subscriber::{Item, Position, Start};
 use overlay_protocol::counts::Cause;
-use overlay_protocol::feeds::Subscription;
-use overlay_protocol::subscriber::{Doubt, Item, Position, Start};
+use overlay_protocol::doubt::Doubt;
 
 use super::checker::Checker;
 use super::clock::{Jump, set_ahead_ms};

@@ -84,7 +84,7 @@ fn last_message_is_lost(mut world: World, lose: impl Fn(&mut World)) -> World {
 #[test]
 fn a_last_message_that_expires_during_a_partition_is_reported() {
     let world = last_message_is_lost(started(five(Gaps::Allowed)), |world| world.run(140_000));
-    assert_eq!(world.daemons[&4].node.gossip_stats().lost, 1);
+    assert_eq!(world.daemons[&4].core.gossip_stats().lost, 1);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! What a scenario can do with clients: add publishers and applications, publish, and let them leave or move.
 
-use overlay_protocol::subscriber::Position;
+use overlay_protocol::client::subscriber::Position;
 
 use super::application::{Application, Source};
 use super::connection::{Connection, Settings};

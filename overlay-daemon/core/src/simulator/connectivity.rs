@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::daemon::{Daemon, Stage};
+use super::daemon::{SimulatedDaemon, Stage};
 use super::ground_truth::{CURRENT_MS, GroundTruth, RECOVERY_MS};
 use super::network::{Host, Network};
 
@@ -31,7 +31,7 @@ struct Unreachable {
 /// The parts of the world that decide who hears whom.
 pub(super) struct MeshView<'a> {
     pub(super) network: &'a Network,
-    pub(super) daemons: &'a BTreeMap<Host, Daemon>,
+    pub(super) daemons: &'a BTreeMap<Host, SimulatedDaemon>,
     /// The peers of each member of the mesh.
     pub(super) plan: &'a [BTreeSet<Host>],
     pub(super) newcomers: &'a BTreeSet<Host>,
@@ -73,7 +73,7 @@ impl MeshView<'_> {
         let has_three_nodes = self.nodes.iter().any(|node| *node >= 2);
         let needs_other_node = share_node && has_three_nodes;
         let share_zone = self.zones.get(origin).is_some_and(|zone| self.zones.get(peer) == Some(zone));
-        let needs_other_zone = share_zone && self.daemons.values().any(Daemon::excludes_own_zone);
+        let needs_other_zone = share_zone && self.daemons.values().any(SimulatedDaemon::excludes_own_zone);
         !are_newcomers && !needs_other_node && !needs_other_zone
     }
 

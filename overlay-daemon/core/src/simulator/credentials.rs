@@ -1,4 +1,4 @@
-//! A `Node` expects that its shell has checked certificates and tokens. The simulator has no cryptography, so it
+//! A `Daemon` expects that its shell has checked certificates and tokens. The simulator has no cryptography, so it
 //! derives the results from a host's address: its name, its identity, and a token that allows everything.
 
 use bytes::Bytes;

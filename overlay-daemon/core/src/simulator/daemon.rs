@@ -1,4 +1,4 @@
-//! A [`Node`] has no sockets and no clock, so it needs a shell. This one connects it to the simulated network, dials
+//! A [`Daemon`] has no sockets and no clock, so it needs a shell. This one connects it to the simulated network, dials
 //! its peers, and stops it in the same steps as the daemon's `src/run/daemon.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ use super::ground_truth::{GroundTruth, Retention};
 use super::network::{Host, Input, Network, Socket};
 use super::process_set::ProcessSet;
 use super::refusals::Refusals;
-use crate::node::{NewSession, Node, Output, SessionId};
+use crate::daemon::{Daemon, NewSession, Output, SessionId};
 use crate::readiness::{Condition, Observations, ReadinessReport, ReadinessTracker, Shedding};
 
 /// A busy daemon updates its readiness this often.
@@ -90,8 +90,8 @@ pub(super) struct Traffic {
     pub(super) bytes: u64,
 }
 
-pub(super) struct Daemon {
-    pub(super) node: Node,
+pub(super) struct SimulatedDaemon {
+    pub(super) core: Daemon,
     pub(super) clock: Clock,
     pub(super) stage: Stage,
     /// The processes that it has heard of, including its own.
@@ -113,7 +113,7 @@ pub(super) struct Daemon {
     last_gossip_from: Option<Host>,
 }
 
-impl Daemon {
+impl SimulatedDaemon {
     pub(super) fn start(
         host: Host,
         config: DaemonConfig,
@@ -132,16 +132,16 @@ impl Daemon {
         let own_process = truth.handle_start(host, retention, network.now);
 
         let drain = config.drain.clone();
-        let mut node = Node::new(config, peers, identity(host), incarnation, clock.at(network.now).now);
-        node.limit_tables(truth.tables.subscriber.origins, truth.tables.daemon_flows);
+        let mut core = Daemon::new(config, peers, identity(host), incarnation, clock.at(network.now).now);
+        core.limit_tables(truth.tables.subscriber.origins, truth.tables.daemon_flows);
         let report = ReadinessReport { ready: true, has_joined: false, conditions: Vec::new() };
-        node.handle_readiness(report, Shedding::Off);
+        core.handle_readiness(report, Shedding::Off);
         network.listen(host);
         let mut peer_table = PeerTable::new(&peers.peers);
         peer_table.exclude_own_zone = peers.exclude_own_zone;
         let dialers = peer_table.iter().map(|(index, peer)| (index, dialer_for(peer))).collect();
         Self {
-            node,
+            core,
             clock,
             stage: Stage::Running,
             heard: own_process,
@@ -186,11 +186,11 @@ impl Daemon {
     }
 
     pub(super) fn has_all_sessions(&self) -> bool {
-        self.node.ready_peers() as usize == self.dialers.len()
+        self.core.ready_peers() as usize == self.dialers.len()
     }
 
     pub(super) fn is_starting(&self, now: u64) -> bool {
-        self.node.is_starting(self.clock.at(now).now)
+        self.core.is_starting(self.clock.at(now).now)
     }
 
     /// Reloads the peers file.
@@ -204,7 +204,7 @@ impl Daemon {
                 self.dialers.insert(index, dialer_for(peer));
             }
         }
-        self.node.handle_peers(self.peer_table.clone(), self.clock.at(now));
+        self.core.handle_peers(self.peer_table.clone(), self.clock.at(now));
     }
 
     /// From now on, the daemon sheds writes and recovers by these thresholds.
@@ -220,15 +220,15 @@ impl Daemon {
         self.next_heartbeat_at = now + HEARTBEAT_MS;
         let observed = Observations {
             listeners: true,
-            queues_percent: self.node.queue_utilization(),
-            memory_percent: self.node.memory_utilization(),
-            ready_peers: self.node.ready_peers(),
+            queues_percent: self.core.queue_utilization(),
+            memory_percent: self.core.memory_utilization(),
+            ready_peers: self.core.ready_peers(),
             draining: self.stage != Stage::Running,
             ..Observations::default()
         };
         let report = tracker.handle_observations(&observed, self.clock.at(now));
         self.is_ready = report.ready;
-        self.node.handle_readiness(report, tracker.shedding());
+        self.core.handle_readiness(report, tracker.shedding());
     }
 
     /// Handles SIGTERM.
@@ -239,7 +239,7 @@ impl Daemon {
         let since_ms = self.clock.at(now).unix_ms;
         let draining = Condition { name: "draining", ok: false, reason: "it is stopping".into(), since_ms };
         let report = ReadinessReport { ready: false, has_joined: false, conditions: vec![draining] };
-        self.node.handle_readiness(report, Shedding::Off);
+        self.core.handle_readiness(report, Shedding::Off);
         self.stage = Stage::Unready { drains_at: now + self.drain.delay_ms };
     }
 
@@ -250,8 +250,8 @@ impl Daemon {
             Stage::Running | Stage::Stopped => None,
         };
         let next_dial = self.dialers.values().filter_map(Dialer::poll_timeout).min();
-        let node_timeout = self.node.poll_timeout().map(|at| self.clock.when(at));
-        [next_stage, next_dial, node_timeout].into_iter().flatten().min()
+        let core_timeout = self.core.poll_timeout().map(|at| self.clock.when(at));
+        [next_stage, next_dial, core_timeout].into_iter().flatten().min()
     }
 
     pub(super) fn handle(&mut self, input: Input, network: &mut Network, truth: &mut GroundTruth) {
@@ -265,7 +265,7 @@ impl Daemon {
                 self.receive(socket, frame, heard, network, truth);
             }
             Input::Sent(socket) if network.is_open(socket) => {
-                self.node.handle_sent(session_of(socket), self.clock.at(network.now).now);
+                self.core.handle_sent(session_of(socket), self.clock.at(network.now).now);
             }
             Input::Closed(socket) if network.is_open(socket) => self.close(socket, network),
             Input::Timeout => self.handle_timeout(network),
@@ -279,8 +279,8 @@ impl Daemon {
 
     fn stop_if_drained(&mut self, network: &mut Network, truth: &mut GroundTruth) {
         let Stage::Draining { deadline } = self.stage else { return };
-        if self.node.is_drained() || deadline <= network.now {
-            self.node.handle_shutdown();
+        if self.core.is_drained() || deadline <= network.now {
+            self.core.handle_shutdown();
             self.flush(network, truth);
             self.stage = Stage::Stopped;
         }
@@ -300,17 +300,17 @@ impl Daemon {
     fn handle_dial_failed(&mut self, peer: Host, network: &mut Network) {
         let Some((&index, dialer)) = self.dialers.iter_mut().find(|(_, dialer)| dialer.peer == peer) else { return };
         dialer.handle_failure(network);
-        self.node.handle_dial_failed(index, &"no answer".into());
+        self.core.handle_dial_failed(index, &"no answer".into());
     }
 
     fn handle_timeout(&mut self, network: &mut Network) {
         let time = self.clock.at(network.now);
-        if self.node.poll_timeout().is_some_and(|at| at <= time.now) {
-            self.node.handle_timeout(time);
+        if self.core.poll_timeout().is_some_and(|at| at <= time.now) {
+            self.core.handle_timeout(time);
         }
         if matches!(self.stage, Stage::Unready { drains_at } if drains_at <= network.now) {
             network.stop_listening(self.host);
-            self.node.handle_drain();
+            self.core.handle_drain();
             self.stage = Stage::Draining { deadline: network.now + self.drain.timeout_ms };
         }
         for dialer in self.dialers.values_mut() {
@@ -333,7 +333,7 @@ impl Daemon {
             ..NewSession::local(self.clock.at(hello_deadline).now)
         };
         self.remote_hosts.insert(socket, remote);
-        let is_admitted = self.node.handle_open(session_of(socket), session, self.clock.at(network.now).now);
+        let is_admitted = self.core.handle_open(session_of(socket), session, self.clock.at(network.now).now);
         if !is_admitted {
             self.close(socket, network);
         }
@@ -356,24 +356,24 @@ impl Daemon {
             }
         }
         let token = frame.flags.has(Flags::START).then(|| Ok(grant(sender)));
-        self.node.handle_frame(session_of(socket), frame, token, self.clock.at(network.now));
+        self.core.handle_frame(session_of(socket), frame, token, self.clock.at(network.now));
     }
 
     fn close(&mut self, socket: Socket, network: &mut Network) {
         network.close(socket);
         let Some(remote) = self.remote_hosts.remove(&socket) else { return };
         trace!(network, "daemon {} ends session {} with {remote}", self.host, socket.0 / 2);
-        self.node.handle_disconnected(session_of(socket), &"the connection was lost".into());
+        self.core.handle_disconnected(session_of(socket), &"the connection was lost".into());
         for dialer in self.dialers.values_mut() {
             dialer.handle_closed(socket, network);
         }
     }
 
-    /// Does what the node asks for, until it asks for nothing more.
+    /// Does what the `Daemon` asks for, until it asks for nothing more.
     fn flush(&mut self, network: &mut Network, truth: &mut GroundTruth) {
         loop {
             self.transmit(network, truth);
-            let Some(output) = self.node.poll_output() else { break };
+            let Some(output) = self.core.poll_output() else { break };
             self.handle_output(output, network);
         }
         self.refusals.check(network.now);
@@ -381,7 +381,7 @@ impl Daemon {
 
     fn transmit(&mut self, network: &mut Network, truth: &mut GroundTruth) {
         let now = self.clock.at(network.now).now;
-        while let Some((session, mut frames)) = self.node.poll_transmit(now) {
+        while let Some((session, mut frames)) = self.core.poll_transmit(now) {
             let socket = socket_of(session);
             for frame in &mut frames {
                 let receiver = self.remote_hosts[&socket];
@@ -394,7 +394,7 @@ impl Daemon {
             }
             let is_taken = network.send(socket, frames, self.heard);
             if is_taken {
-                self.node.handle_sent(session, now);
+                self.core.handle_sent(session, now);
             }
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use overlay_protocol::config::PeersConfig;
 
-use super::daemon::{Daemon, peers_file};
+use super::daemon::{SimulatedDaemon, peers_file};
 use super::network::{Crash, Host, Input};
 use super::process_set::ProcessSet;
 use super::world::{Frozen, World};
@@ -36,22 +36,22 @@ impl World {
         let config = self.configs[host].clone();
         let peers = self.peers_file(host);
         let is_first_start = self.truth.latest_process(host) == ProcessSet::EMPTY;
-        let mut daemon = Daemon::start(host, config, &peers, &mut self.network, &mut self.truth);
+        let mut daemon = SimulatedDaemon::start(host, config, &peers, &mut self.network, &mut self.truth);
         if is_first_start && self.newcomers.contains(&host) {
             let process = self.truth.latest_process(host);
             self.truth.added.add(process);
         }
         if let Some(node) = self.nodes.get(host) {
-            daemon.node.set_node(format!("node-{node}"));
+            daemon.core.set_node(format!("node-{node}"));
         }
         if let Some(zone) = self.zones.get(host) {
-            daemon.node.set_zone(format!("zone-{zone}"));
+            daemon.core.set_zone(format!("zone-{zone}"));
         }
         if let Some(amnesia_ms) = self.amnesia_ms {
             let mut limits = self.configs[host].value_limits();
             limits.max_ttl_ms = amnesia_ms;
             limits.imposed_ttl_ms = limits.imposed_ttl_ms.and(Some(amnesia_ms));
-            daemon.node.set_value_limits(limits);
+            daemon.core.set_value_limits(limits);
         }
         if let Some(error_ms) = self.clock_errors.get(host) {
             daemon.clock.set_error(*error_ms);

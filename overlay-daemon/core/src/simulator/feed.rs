@@ -5,8 +5,8 @@
 
 use std::collections::VecDeque;
 
+use overlay_protocol::client::subscriber::{Event, InvalidEvent, Item, Message, Start, SubscriptionState, TableSizes};
 use overlay_protocol::identity::TopicFilter;
-use overlay_protocol::subscriber::{Event, InvalidEvent, Item, Message, Start, SubscriptionState, TableSizes};
 use overlay_protocol::time::Time;
 
 use super::clock::Clock;

@@ -149,7 +149,7 @@ fn a_tree_that_begins_on_its_own_node_still_reaches_another_one() {
 #[test]
 fn a_daemon_knows_that_it_lacks_a_session_with_a_running_peer_but_not_with_a_dead_one() {
     let mut world = started(five(Gaps::Never));
-    let lacking = |world: &World| Vec::from_iter(world.daemons.values().map(|daemon| daemon.node.lacks_session()));
+    let lacking = |world: &World| Vec::from_iter(world.daemons.values().map(|daemon| daemon.core.lacks_session()));
     world.crash(4, Crash::Process);
     world.run(15_000);
     assert_eq!(lacking(&world), [false; 4]);

@@ -21,7 +21,7 @@ impl World {
         }
         let Some(daemon) = self.daemons.get_mut(&host) else { return };
         trace!(self.network, "daemon {host} gets a new token");
-        daemon.node.handle_token(PeerToken(peer_token(self.network.now)));
+        daemon.core.handle_token(PeerToken(peer_token(self.network.now)));
         self.wake(host);
     }
 

@@ -32,7 +32,7 @@ impl World {
         let Some(daemon) = self.daemons.get_mut(&host) else { return };
         let config = &self.configs[host];
         trace!(self.network, "daemon {host} gets {:?} and {:?}", config.overlay, config.gossip);
-        daemon.node.handle_config(config, daemon.clock.at(self.network.now).now);
+        daemon.core.handle_config(config, daemon.clock.at(self.network.now).now);
         self.wake(host);
     }
 }

@@ -6,9 +6,9 @@
 
 use std::task::{Poll, Waker};
 
-use overlay_protocol::feeds::{Feed as _, Interest, Next, Subscription, Topics};
+use overlay_protocol::client::feeds::{Feed as _, Interest, Next, Subscription, Topics};
+use overlay_protocol::client::subscriber::{Position, Start};
 use overlay_protocol::identity::TopicFilter;
-use overlay_protocol::subscriber::{Position, Start};
 
 use super::application::{Application, Source, UNTIL_RESUMED};
 use super::checker::Checker;

@@ -1,7 +1,7 @@
 //! Many rules apply only when a table is full, and the real tables take thousands of entries. So scenarios can draw tiny
 //! ones.
 
-use overlay_protocol::subscriber::TableSizes;
+use overlay_protocol::client::subscriber::TableSizes;
 
 use super::random::Random;
 

@@ -1,4 +1,4 @@
-//! The real [`overlay_protocol::feeds`] decides which application of a sidecar reads which feed. It leaves the sessions to
+//! The real [`overlay_protocol::client::feeds`] decides which application of a sidecar reads which feed. It leaves the sessions to
 //! its shell. This module is that shell, as the sidecar's `feed/upstream.rs` is with tasks.
 
 use std::collections::BTreeMap;
@@ -6,10 +6,10 @@ use std::ops::DerefMut;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-use overlay_protocol::feeds::{self, End, FeedRequest, ReplayTurn, SharedBuffer, Topics};
-use overlay_protocol::subscriber::{JoinPoint, Position, Start, TableSizes};
+use overlay_protocol::client::feeds::{self, End, FeedRequest, ReplayTurn, SharedBuffer, Topics};
+use overlay_protocol::client::subscriber::{JoinPoint, Position, Start, TableSizes};
 use overlay_protocol::time::Time;
-use overlay_sync::ByteCounter;
+use overlay_shared_state::ByteCounter;
 
 use super::clock::Clock;
 use super::connection::{Connection, Settings};

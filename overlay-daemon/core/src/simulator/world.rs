@@ -13,7 +13,7 @@ use overlay_protocol::topology::plan_with_newcomers;
 
 use super::audit::Audit;
 use super::connectivity::{Connectivity, MeshView};
-use super::daemon::{Daemon, Stage, default_config};
+use super::daemon::{SimulatedDaemon, Stage, default_config};
 use super::ground_truth::{Gaps, GroundTruth};
 use super::network::{Crash, Delivery, Host, Input, MAX_GROWN_DAEMONS, MAX_HOSTS, Network};
 use super::process_set::ProcessSet;
@@ -54,7 +54,7 @@ pub(super) struct World {
     pub(super) truth: GroundTruth,
     pub(super) connectivity: Connectivity,
 
-    pub(super) daemons: BTreeMap<Host, Daemon>,
+    pub(super) daemons: BTreeMap<Host, SimulatedDaemon>,
     pub(super) publishers: BTreeMap<Host, Publisher>,
     pub(super) subscribers: BTreeMap<Host, Subscriber>,
     pub(super) value_clients: BTreeMap<Host, ValueClient>,
@@ -302,7 +302,7 @@ impl World {
             return;
         }
         for (host, daemon) in &self.daemons {
-            assert_eq!(daemon.node.gossip_stats().lost, 0, "{}: daemon {host} counts losses", self.now());
+            assert_eq!(daemon.core.gossip_stats().lost, 0, "{}: daemon {host} counts losses", self.now());
         }
     }
 }

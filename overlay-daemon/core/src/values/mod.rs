@@ -32,7 +32,7 @@
 //!   it has applied. Both are values under reserved prefixes (`model::targets`, `model::reports`).
 //!
 //! A daemon has an [`Engine`], which talks to its peers over the same sessions as the gossip of messages. A client has
-//! a [`View`](overlay_protocol::values::View), with everything that it knows of the values. The view's `Mirror`s are
+//! a [`View`](overlay_protocol::client::values::View), with everything that it knows of the values. The view's `Mirror`s are
 //! copies of the keys that the client uses, which a daemon keeps up to date. Both sides are state machines without I/O.
 //!
 //! Each folder is a layer, which uses only the layers before it. Those that a client needs are in `overlay-protocol`:

@@ -7,17 +7,17 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use encoding_rs::UTF_8;
 use overlay_client::{ValueSet, Version};
+use overlay_process::excerpt::excerpt;
 use overlay_protocol::config;
-use overlay_service::excerpt::excerpt;
 use serde::de::{Error, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use super::member::{Content, JSON, Member};
 use super::object;
-use crate::format::content_type::Form;
-use crate::format::time::parse_rfc3339;
-use crate::format::value_json;
+use crate::content_type::Form;
+use crate::time::parse_rfc3339;
+use crate::value_json;
 
 const EXPECTED: &str = r#"expected an object such as {"key": "flags/a", "data": true} on each line"#;
 /// How long after its version a lifetime may begin. A replace takes the version before it reads its source.

@@ -13,8 +13,8 @@ use overlay_client::content::{JsonCheck, flag_warning, is_json};
 use overlay_client::{Rejection, Topic, TopicFilter, ValueError, ValueSet, Values, Version};
 use overlay_protocol::config;
 use overlay_protocol::grant::{TARGET_PREFIX, is_target};
-use overlay_transport::clock::Clock;
-use overlay_transport::text;
+use overlay_transport::system::clock::Clock;
+use overlay_transport::system::text;
 use tokio::task::yield_now;
 
 use member::JSON;
@@ -89,24 +89,24 @@ impl Input {
     }
 
     /// Refuses lifetimes that depend on the present time.
-    pub(crate) fn idempotent(self) -> Self {
+    pub fn idempotent(self) -> Self {
         Self { is_idempotent: true, ..self }
     }
 
     /// The most memory that [`Self::decode`] takes beside these bytes. Only those with a byte order mark are copied.
-    pub(crate) fn bytes_to_decode(bytes: &[u8]) -> usize {
+    pub fn bytes_to_decode(bytes: &[u8]) -> usize {
         let decoder = Encoding::for_bom(bytes).map(|(encoding, _)| encoding.new_decoder());
         decoder.and_then(|decoder| decoder.max_utf8_buffer_length_without_replacement(bytes.len())).unwrap_or(0)
     }
 
     /// The most memory that [`Self::or_object`] and [`Self::load`] take beside its text.
-    pub(crate) fn bytes_to_load(&self) -> usize {
+    pub fn bytes_to_load(&self) -> usize {
         let text = self.text.as_bytes();
         max_set_bytes(text) + max_members(text) * size_of::<u64>() + extent::bytes_to_parse(text, self.layout)
     }
 
     /// Takes lines for one object unless the first has a `key`. An object may have any content type.
-    pub(crate) fn or_object(self) -> Self {
+    pub fn or_object(self) -> Self {
         let is_lines = self.layout == Layout::Lines && lines::has_key(&self.text);
         Self { layout: if is_lines { Layout::Lines } else { Layout::Object }, ..self }
     }

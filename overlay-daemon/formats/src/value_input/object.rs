@@ -5,7 +5,7 @@ use serde_json::Deserializer;
 use serde_json::value::RawValue;
 
 use super::member::{Content, JSON, Member};
-use crate::format::value_json;
+use crate::value_json;
 
 const EXPECTED: &str = r#"expected a JSON object with a member for each key, such as {"flags/a": true}"#;
 

@@ -1,7 +1,7 @@
 use overlay_protocol::values::{Entry, Kind};
 
 use super::*;
-use crate::format::value_json::Encoder;
+use crate::value_json::Encoder;
 
 /// Each member as its key, content type and content.
 fn read(bytes: &[u8], layout: Layout) -> Result<Vec<(String, String, Vec<u8>)>, String> {

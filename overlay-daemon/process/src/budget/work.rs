@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
 use futures::task::AtomicWaker;
-use overlay_sync::ByteCounter;
+use overlay_shared_state::ByteCounter;
 
 /// Sizes that differ by less count as equal. Among equals the newest ends first, so old and quiet clients are the last.
 const SIZE_STEP: u64 = 16 << 10;

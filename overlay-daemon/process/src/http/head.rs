@@ -142,7 +142,7 @@ impl AsyncWrite for Socket<'_> {
 mod tests {
     use std::sync::Arc;
 
-    use overlay_sync::ByteCounter;
+    use overlay_shared_state::ByteCounter;
     use tokio::io::AsyncReadExt;
     use tokio::net::{TcpListener, TcpStream};
 

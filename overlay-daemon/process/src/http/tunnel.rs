@@ -3,7 +3,7 @@
 use std::future::pending;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use overlay_sync::ByteCounter;
+use overlay_shared_state::ByteCounter;
 use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional_with_sizes};
 
 use super::metered::MeteredStream;

@@ -1,5 +1,5 @@
 //! What daemons and clients share about objects (I-4): their names, the proofs of their pieces, and their records.
-//! What a daemon does with them is in `overlay_core::transfer`.
+//! What a daemon does with them is in `overlay_core::objects`.
 
 mod name;
 mod tree;

@@ -2,9 +2,8 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::control::MAX_ZONE_BYTES;
 use crate::identity::Incarnation;
-use crate::limits::{MAX_NAME_BYTES, MAX_PEERS};
+use crate::limits::{MAX_NAME_BYTES, MAX_PEERS, MAX_ZONE_BYTES};
 use crate::message::take;
 
 /// The bits of an info's flags.

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use fluent_uri::{Uri, UriRef};
 use overlay_client::Headers;
-use overlay_service::excerpt::excerpt;
+use overlay_process::excerpt::excerpt;
 use serde_json::value::RawValue;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::format::json_line::ObjectWriter;
+use overlay_formats::json_line::ObjectWriter;
 
 /// The header of a message that names its event, if the publisher may send it twice: 64 hexadecimal digits. Publishers
 /// choose it, so another one who may publish on the topic can choose the same.

@@ -2,12 +2,12 @@
 
 use std::borrow::Cow;
 
+use overlay_formats::content_type::{Form, essence};
+use overlay_formats::json_line::{ObjectWriter, Syntax};
+use overlay_formats::readable::{Readable, without_bom};
 use serde_json::value::RawValue;
 
 use super::attributes::Attributes;
-use crate::format::content_type::{Form, essence};
-use crate::format::json_line::{ObjectWriter, Syntax};
-use crate::format::readable::{Readable, without_bom};
 
 pub(super) const CONTENT_TYPE: &str = "datacontenttype";
 

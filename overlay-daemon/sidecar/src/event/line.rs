@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use overlay_service::budget::Budget;
+use overlay_formats::json_line::Syntax;
+use overlay_process::budget::Budget;
 
-use crate::format::json_line::Syntax;
 use crate::memory::guarded;
 
 /// An event. Clones share their memory.

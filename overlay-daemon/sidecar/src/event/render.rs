@@ -5,6 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use overlay_client::{Headers, ReceivedMessage, Topic};
+use overlay_formats::content_type::{Form, essence};
+use overlay_formats::json_line::ObjectWriter;
+use overlay_formats::portable_json;
+use overlay_formats::readable::without_bom;
+use overlay_formats::time::rfc3339;
 use overlay_protocol::application::ApplicationName;
 use overlay_protocol::message::{Envelope, MessageId};
 
@@ -12,11 +17,6 @@ use super::attributes::{self, Attribute, Attributes, CARRIED, EVENT_ID, Notice, 
 use super::data::{CONTENT_TYPE, Data, OctetStream, content_type};
 use super::line::{Line, Unescaped};
 use super::structured;
-use crate::format::content_type::{Form, essence};
-use crate::format::json_line::ObjectWriter;
-use crate::format::portable_json;
-use crate::format::readable::without_bom;
-use crate::format::time::rfc3339;
 
 /// An event that was received and published again has these attributes from its earlier way.
 const REPLACED: [&str; 3] = ["overlaytopic", "overlayapplication", POSITION];

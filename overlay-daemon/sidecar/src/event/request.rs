@@ -6,13 +6,13 @@
 use axum::body::Bytes;
 use axum::http::HeaderMap;
 use overlay_client::{Headers, OutgoingMessage, Topic};
+use overlay_formats::content_type::essence;
+use overlay_formats::readable::json_warning;
 use percent_encoding::percent_decode_str;
 
 use super::attributes::{self, Attributes, CARRIED, EVENT_ID, InvalidEvent, PREFIX, broken_rule};
 use super::headers::BoundedHeaders;
 use super::structured;
-use crate::format::content_type::essence;
-use crate::format::readable::json_warning;
 
 /// `curl -d` and Python's `urllib` say so whatever they send.
 const DEFAULT_OF_CURL: &str = "application/x-www-form-urlencoded";

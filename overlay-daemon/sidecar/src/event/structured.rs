@@ -5,15 +5,15 @@ use std::fmt;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use overlay_formats::content_type::Form;
+use overlay_formats::portable_json;
+use overlay_formats::readable::without_bom;
 use serde::Deserializer as _;
 use serde::de::{MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::attributes::{self, Attribute, Attributes, InvalidEvent};
 use super::data::{Data, content_type};
-use crate::format::content_type::Form;
-use crate::format::portable_json;
-use crate::format::readable::without_bom;
 
 pub(super) const MEDIA_TYPE: &str = "application/cloudevents+json";
 /// Each attribute takes many times its text, and several copies are made of that. CloudEvents only asks that whole events

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use overlay_client::testing::{ORIGIN, envelope};
 use overlay_client::{ReceivedMessage, TenantId};
 use overlay_protocol::application::{HEADER, NAMED};
-use overlay_protocol::subscriber::Position;
+use overlay_protocol::client::subscriber::Position;
 use serde_json::{Value, json};
 
 use super::*;

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use overlay_protocol::feeds::Feed as _;
+use overlay_protocol::client::feeds::Feed as _;
 use overlay_protocol::time::Time;
 
 use super::upstream::Feed;

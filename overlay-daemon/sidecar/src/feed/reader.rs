@@ -6,8 +6,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use overlay_protocol::feeds::{self, Feed as _, Interest, Subscription, Topics};
-use overlay_protocol::subscriber::{Doubt, Position, Start};
+use overlay_protocol::client::feeds::{self, Feed as _, Interest, Subscription, Topics};
+use overlay_protocol::client::subscriber::{Position, Start};
+use overlay_protocol::doubt::Doubt;
 use overlay_protocol::time::Millis;
 use tokio::time::{Instant, timeout_at};
 

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use overlay_client::Client;
-use overlay_protocol::feeds::{self, FeedRequest};
-use overlay_protocol::subscriber::{JoinPoint, TableSizes};
-use overlay_service::budget::Budget;
-use overlay_transport::clock::Clock;
+use overlay_process::budget::Budget;
+use overlay_protocol::client::feeds::{self, FeedRequest};
+use overlay_protocol::client::subscriber::{JoinPoint, TableSizes};
+use overlay_transport::system::clock::Clock;
 
 use super::open_feeds::OpenFeeds;
 use super::sessions::Sessions;

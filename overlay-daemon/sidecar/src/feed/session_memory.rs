@@ -6,10 +6,10 @@
 
 use std::sync::Arc;
 
-use overlay_protocol::feeds;
+use overlay_process::budget::{Budget, Priority};
+use overlay_protocol::client::feeds;
 use overlay_protocol::frame::MAX_MESSAGE_BYTES;
-use overlay_service::budget::{Budget, Priority};
-use overlay_sync::CountedBytes;
+use overlay_shared_state::CountedBytes;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::memory::{self, SESSION_BYTES};
@@ -125,7 +125,7 @@ impl AdmittedReplay<'_> {
 
 #[cfg(test)]
 mod tests {
-    use overlay_sync::ByteCounter;
+    use overlay_shared_state::ByteCounter;
 
     use super::*;
 

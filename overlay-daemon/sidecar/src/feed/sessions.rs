@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use overlay_protocol::feeds::ReplayTurn;
-use overlay_protocol::subscriber::TableSizes;
+use overlay_process::budget::{Budget, LIMIT_SETTING};
+use overlay_protocol::client::feeds::ReplayTurn;
+use overlay_protocol::client::subscriber::TableSizes;
 use overlay_protocol::time::Millis;
-use overlay_service::budget::{Budget, LIMIT_SETTING};
-use overlay_transport::clock::Clock;
-use overlay_transport::restart;
+use overlay_transport::system::clock::Clock;
+use overlay_transport::system::restart;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{sleep, timeout};
 
@@ -151,7 +151,7 @@ impl Sessions {
         let now = self.clock.now().0;
         if now >= self.logged_at.load(Ordering::Relaxed) + LOG_INTERVAL_MS {
             self.logged_at.store(now, Ordering::Relaxed);
-            overlay_service::stderr::print_line(format_args!("warning: subscriptions wait for the mesh: {error}"));
+            overlay_process::stderr::print_line(format_args!("warning: subscriptions wait for the mesh: {error}"));
         }
     }
 }

@@ -7,13 +7,14 @@ use std::time::Duration;
 use overlay_client::{
     Client, Event, ReceivedMessage, SessionError, SubscribeError, Subscription, TenantId, TopicFilter, Update,
 };
+use overlay_protocol::client::feeds::{self, ReplayTurn, SharedBuffer, Topics};
+use overlay_protocol::client::subscriber::{self, JoinPoint, Position, Start};
 use overlay_protocol::counts::Cause;
-use overlay_protocol::feeds::{self, ReplayTurn, SharedBuffer, Topics};
-use overlay_protocol::subscriber::{self, Doubt, JoinPoint, Position, Start};
+use overlay_protocol::doubt::Doubt;
 use overlay_protocol::time::Time;
-use overlay_sync::CountedBytes;
-use overlay_transport::backoff::Backoff;
-use overlay_transport::restart::{Panicked, catch_panic};
+use overlay_shared_state::CountedBytes;
+use overlay_transport::system::backoff::Backoff;
+use overlay_transport::system::restart::{Panicked, catch_panic};
 use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, JoinSet, yield_now};
 use tokio::time::{Instant, sleep, timeout, timeout_at};

@@ -15,13 +15,13 @@ use bytes::Bytes;
 use fastrand::Rng;
 use overlay_client::testing::{ORIGIN, envelope};
 use overlay_client::{Client, ReceivedMessage, TenantId};
+use overlay_formats::value_input::{Input, Layout};
+use overlay_formats::value_json::Encoder;
 use overlay_protocol::frame::MAX_MESSAGE_BYTES;
 use overlay_protocol::values::{Entry, Kind, MAX_CONTENT_BYTES};
 
 use crate::authorization::{BearerToken, bearer};
 use crate::event::{MAX_HEADERS_BYTES, OctetStream, Publication, Renderer};
-use crate::format::value_input::{Input, Layout};
-use crate::format::value_json::Encoder;
 use crate::framing::Framing;
 use crate::idempotency::KeyedRequest;
 use crate::memory::STEP_BYTES;

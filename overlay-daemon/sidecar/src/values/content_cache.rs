@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use lru::LruCache;
 use overlay_client::{ObjectError, ObjectName, ObjectReader};
-use overlay_sync::{ByteCounter, CountedBytes};
+use overlay_shared_state::{ByteCounter, CountedBytes};
 
 /// A larger content streams through.
 const MAX_CONTENT_BYTES: u64 = 1 << 20;

@@ -9,14 +9,14 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures::stream;
 use overlay_client::{Value, ValueState};
-use overlay_service::budget::Budget;
+use overlay_formats::json_line;
+use overlay_formats::value_json::{self, Encoder};
+use overlay_process::budget::Budget;
 use serde_json::json;
 
 use super::pages::Page;
 use super::state_headers;
 use crate::Sidecar;
-use crate::format::json_line;
-use crate::format::value_json::{self, Encoder};
 use crate::outbox::Outbox;
 use crate::problem::Problem;
 use crate::subscriptions::Permit;

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use axum::http::{HeaderMap, header};
 use headers::{ETag, HeaderMapExt, IfNoneMatch};
 use overlay_client::{Topic, TopicFilter, Value, ValueError, ValueState, Values};
-use overlay_service::budget::Shed;
+use overlay_process::budget::Shed;
 use tokio::time::{sleep, timeout};
 
 use super::etag;

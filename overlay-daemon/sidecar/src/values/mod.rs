@@ -23,12 +23,12 @@ use std::time::Duration;
 use axum::http::header::CACHE_CONTROL;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use overlay_client::{ValueState, Values};
+use overlay_formats::doubt::CURRENT;
+use overlay_formats::time::rfc3339;
 use overlay_protocol::values::Entry;
 
 use super::Sidecar;
 use super::authorization::BearerToken;
-use crate::format::doubt::CURRENT;
-use crate::format::time::rfc3339;
 
 pub(super) use bulk::{begin_replace, delete_prefix, fill, replace};
 pub(super) use content_cache::ContentCache;

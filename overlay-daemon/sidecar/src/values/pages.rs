@@ -7,9 +7,9 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use overlay_process::budget::{Budget, Priority};
 use overlay_protocol::values::{Entry, Version};
-use overlay_service::budget::{Budget, Priority};
-use overlay_sync::CountedBytes;
+use overlay_shared_state::CountedBytes;
 
 use crate::memory;
 use crate::problem::Problem;
@@ -106,7 +106,7 @@ fn hash(key: &str) -> u32 {
 #[cfg(test)]
 mod tests {
     use overlay_protocol::values::Kind;
-    use overlay_sync::ByteCounter;
+    use overlay_shared_state::ByteCounter;
 
     use super::*;
 

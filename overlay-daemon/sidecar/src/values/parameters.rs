@@ -5,10 +5,10 @@ use std::fmt::Display;
 use axum::extract::Request;
 use axum::http::header;
 use overlay_client::{ObjectName, SetOptions, TopicFilter, Version};
-use overlay_service::excerpt::excerpt;
+use overlay_formats::time::parse_value_ttl;
+use overlay_formats::value_json;
+use overlay_process::excerpt::excerpt;
 
-use crate::format::time::parse_value_ttl;
-use crate::format::value_json;
 use crate::problem::Problem;
 use crate::publish::idempotency_key;
 

@@ -7,15 +7,15 @@ use axum::extract::{Path, RawQuery, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
 use overlay_client::{ObjectName, Topic, Value, ValueError, ValueState};
+use overlay_formats::time::rfc3339;
+use overlay_formats::value_json;
+use overlay_process::budget::Priority;
 use overlay_protocol::counts::Cause;
 use overlay_protocol::values::NEVER;
-use overlay_service::budget::Priority;
 use tokio::time::timeout;
 
 use super::{READ_TIMEOUT, REMEMBERS_SINCE, etag, insert, long_poll, state_headers, values};
 use crate::authorization::BearerToken;
-use crate::format::time::rfc3339;
-use crate::format::value_json;
 use crate::objects::{self, Conditions};
 use crate::pod_token::Access;
 use crate::problem::Problem;

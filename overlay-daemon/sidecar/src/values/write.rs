@@ -8,14 +8,14 @@ use axum::extract::{Path, Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures::TryStreamExt;
+use overlay_formats::readable::value_warning;
+use overlay_formats::value_json::{self, Encoder};
 use overlay_protocol::values::MAX_CONTENT_BYTES;
 use tokio_util::io::StreamReader;
 
 use super::parameters::Parameters;
 use super::{etag, values};
 use crate::authorization::BearerToken;
-use crate::format::readable::value_warning;
-use crate::format::value_json::{self, Encoder};
 use crate::problem::Problem;
 use crate::{Sidecar, bodies, digest, memory, objects, warning};
 

@@ -56,7 +56,7 @@ impl AsyncWrite for Recorded {
 }
 
 /// Opens a session that subscribes on stream 3 and publishes on stream 5. Its socket holds less than one message.
-async fn open(daemon: &mut Daemon) -> (Client, Arc<Mutex<Users>>) {
+async fn open(daemon: &mut TestDaemon) -> (Client, Arc<Mutex<Users>>) {
     let (ours, stream) = tokio::io::duplex(1_024);
     let users = Arc::default();
     let socket = Recorded { stream, users: Arc::clone(&users) };
@@ -79,7 +79,7 @@ async fn open(daemon: &mut Daemon) -> (Client, Arc<Mutex<Users>>) {
 /// Every cause of a write occurs: answers, pings, rejections, the messages of other sessions, and three kinds of close.
 #[tokio::test(start_paused = true)]
 async fn one_task_writes_to_each_socket_and_another_reads_it() {
-    let mut daemon = Daemon::new();
+    let mut daemon = TestDaemon::new();
     let mut sessions = [open(&mut daemon).await, open(&mut daemon).await, open(&mut daemon).await];
 
     // All sessions send before any reads, so frames of several causes wait for each socket at once.

@@ -9,7 +9,7 @@ use crate::readiness::{ReadinessMonitor, Sources};
 
 #[tokio::test(start_paused = true)]
 async fn an_idle_hub_beats_once_a_second_and_sooner_with_news() {
-    let mut daemon = Daemon::new();
+    let mut daemon = TestDaemon::new();
     let mut heartbeat = daemon.heartbeat.clone();
     let began = daemon.context.clock.now();
     let mut next = async || {
@@ -29,7 +29,7 @@ async fn an_idle_hub_beats_once_a_second_and_sooner_with_news() {
 /// The long queue stands for readers on other threads, which refill it during each turn.
 #[tokio::test(start_paused = true)]
 async fn a_busy_hub_lets_other_tasks_of_its_thread_run() {
-    let daemon = Daemon::with_capacity(20 * QUEUE_CAPACITY, |_| {});
+    let daemon = TestDaemon::with_capacity(20 * QUEUE_CAPACITY, |_| {});
     let hub = &daemon.context.hub;
     while hub.try_send(Input::Disconnected(SessionId(u64::MAX), "".into())).is_ok() {}
     drop(hub.reserve().await);
@@ -39,7 +39,7 @@ async fn a_busy_hub_lets_other_tasks_of_its_thread_run() {
 /// I-6
 #[tokio::test(start_paused = true)]
 async fn a_daemon_whose_hub_is_silent_is_not_ready() {
-    let mut daemon = Daemon::new();
+    let mut daemon = TestDaemon::new();
     let sources = Sources {
         config: watch::channel(Readiness::default()).1,
         heartbeat: daemon.heartbeat.clone(),

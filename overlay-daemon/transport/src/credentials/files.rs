@@ -11,7 +11,7 @@ use overlay_protocol::config;
 use overlay_protocol::frame::MAX_TOKEN_BYTES;
 use zeroize::Zeroizing;
 
-use crate::text::decode_secret;
+use crate::system::text::decode_secret;
 
 /// The largest file that is read.
 const MAX_FILE_BYTES: u64 = 1 << 20;

@@ -7,7 +7,7 @@ use overlay_protocol::frame::MAX_TOKEN_BYTES;
 use overlay_protocol::grant::{Grant, Principal, SignedBy};
 use overlay_protocol::status::{Rejection, Status};
 use overlay_protocol::time::{Millis, Time};
-use overlay_sync::GenerationCache;
+use overlay_shared_state::GenerationCache;
 use tokio::sync::watch;
 
 use super::key_set::KeySet;

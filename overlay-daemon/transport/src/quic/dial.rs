@@ -10,12 +10,12 @@ use tokio::time::timeout;
 
 use super::endpoints::QuicEndpoints;
 use super::parameters;
-use crate::clock::Clock;
 use crate::config::TransportConfig;
 use crate::connection::Connection;
 use crate::error::{DialError, HandshakeError, timed_out};
 use crate::happy_eyeballs;
 use crate::stream::QuicStream;
+use crate::system::clock::Clock;
 use crate::target::Target;
 
 /// Connects to `target`, like [`crate::dial`]. Without `keys`, the policy allows other key exchanges than the hybrid

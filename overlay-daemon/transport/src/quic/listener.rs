@@ -12,7 +12,6 @@ use tokio::task::consume_budget;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::parameters;
-use crate::clock::Clock;
 use crate::config::{LiveConfig, TransportConfig};
 use crate::connection::Connection;
 use crate::credentials::{KeySet, QuicKeys};
@@ -20,6 +19,7 @@ use crate::error::HandshakeError;
 use crate::handshakes::HandshakeLimiter;
 use crate::listen;
 use crate::stream::QuicStream;
+use crate::system::clock::Clock;
 
 /// Bytes that a client may send before it is answered, beyond its first datagram: the rest of a
 /// ClientHello.

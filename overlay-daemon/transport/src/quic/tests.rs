@@ -14,8 +14,8 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep_until};
 
 use super::*;
-use crate::clock::Clock;
 use crate::credentials::{KeyExchangeGroup, KeySet, QuicKeys};
+use crate::system::clock::Clock;
 use crate::testing::{CONFIG, DAEMON, TestCa, keys};
 use crate::{DialError, HandshakeError, TransportConfig, WindowMemory};
 

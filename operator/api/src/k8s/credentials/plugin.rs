@@ -11,7 +11,7 @@ use futures::future::{Either, select};
 use hyper::header::HeaderValue;
 use k8s_openapi::jiff::Timestamp;
 use kube::config::{ExecConfig, ExecInteractiveMode};
-use overlay_service::stderr::{Escaped, print_line};
+use overlay_process::stderr::{Escaped, print_line};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};

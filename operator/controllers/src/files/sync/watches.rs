@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::core::{ObjectMeta, PartialObjectMeta};
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, ResourceExt};
-use overlay_transport::restart;
+use overlay_transport::system::restart;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 

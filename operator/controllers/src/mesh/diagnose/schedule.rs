@@ -11,7 +11,7 @@ use std::time::Duration;
 use k8s_openapi::jiff::Timestamp;
 use kube::runtime::reflector::{ObjectRef, Store};
 use overlay_api::resource::{OverlayNode, OverlayNodeStatus};
-use overlay_transport::backoff::doubled;
+use overlay_transport::system::backoff::doubled;
 use tokio::time::Instant;
 
 use super::missing::MissingDaemon;

@@ -3,9 +3,9 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use overlay_client::{ObjectName, TopicFilter, Value, ValueSet};
+use overlay_formats::time::rfc3339;
 use overlay_protocol::config::Values;
 use overlay_protocol::values::{Entry, NEVER};
-use overlay_sidecar::format::time::rfc3339;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

@@ -9,13 +9,13 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use overlay_client::{TopicFilter, printable};
+use overlay_formats::value_input::{Content, Input, Layout};
 use overlay_protocol::grant::REPORT_PREFIX;
-use overlay_sidecar::format::value_input::{Content, Input, Layout};
 
 use super::format::Origin;
 use super::reader::{Backup, ReadError, Reader};
-use crate::cli::async_file::{self, FileReader};
-use crate::cli::error::CliError;
+use crate::async_file::{self, FileReader};
+use crate::error::CliError;
 
 /// What the new backup has.
 pub(super) struct Successor<'a> {

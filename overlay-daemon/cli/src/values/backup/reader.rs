@@ -6,12 +6,12 @@
 use std::io;
 
 use overlay_client::{ObjectName, printable};
-use overlay_transport::text;
+use overlay_transport::system::text;
 use tar::{EntryType, Header, PaxExtensions};
 use tokio::io::{AsyncRead, AsyncReadExt, BufReader, Take};
 
 use super::format::{self, BLOCK_BYTES, CHECKSUMS, INDEX, MAX_INDEX_BYTES, OBJECTS, ORIGIN, Origin};
-use crate::cli::values::READ_BYTES;
+use crate::values::READ_BYTES;
 
 /// The most bytes of the origin, the checksums, or an extended header.
 const MAX_SMALL_BYTES: u64 = 1 << 20;

@@ -9,21 +9,21 @@ use std::io;
 use std::path::Path;
 
 use overlay_client::{ObjectName, SetOptions, Topic, TopicFilter, ValueSet, Values};
+use overlay_formats::value_input::{Content, Input, Layout};
+use overlay_process::stderr;
 use overlay_protocol::values::MAX_CONTENT_BYTES;
-use overlay_sidecar::format::value_input::{Content, Input, Layout};
 use tokio_util::io::InspectReader;
 
 use super::format::object_path;
 use super::reader::{Backup, ReadError, Reader, check_name};
-use crate::cli::error::CliError;
-use crate::cli::progress::ProgressBars;
-use crate::cli::stable_file::StableFile;
-use crate::cli::values::args::RestoreArgs;
-use crate::cli::values::bulk::replace_with;
-use crate::cli::values::{cannot_read, confirm_all};
-use crate::stderr;
+use crate::error::CliError;
+use crate::progress::ProgressBars;
+use crate::stable_file::StableFile;
+use crate::values::args::RestoreArgs;
+use crate::values::bulk::replace_with;
+use crate::values::{cannot_read, confirm_all};
 
-pub(in crate::cli::values) async fn restore(values: &Values, args: RestoreArgs) -> Result<(), CliError> {
+pub(in crate::values) async fn restore(values: &Values, args: RestoreArgs) -> Result<(), CliError> {
     let RestoreArgs { prefix, input, all, quiet, .. } = &args;
     confirm_all(prefix, *all)?;
     let mut file = StableFile::open(input).await.map_err(cannot_read(input))?;

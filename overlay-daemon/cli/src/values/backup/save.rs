@@ -7,22 +7,22 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::stream::BoxStream;
 use overlay_client::{ObjectName, Value, ValueError, ValueSet, Values};
-use overlay_sidecar::format::time::rfc3339;
+use overlay_formats::time::rfc3339;
+use overlay_process::stderr;
 use serde_json::json;
 use tar::Header;
 
 use super::format::{self, BLOCK_BYTES, CHECKSUMS, INDEX, MAX_INDEX_BYTES, ORIGIN, Origin, UnknownKey};
 use super::overwrite::{self, Successor};
-use crate::cli::destination::{Destination, output_path};
-use crate::cli::error::CliError;
-use crate::cli::output_file::Readers;
-use crate::cli::progress::ProgressBars;
-use crate::cli::values::args::BackupArgs;
-use crate::stderr;
+use crate::destination::{Destination, output_path};
+use crate::error::CliError;
+use crate::output_file::Readers;
+use crate::progress::ProgressBars;
+use crate::values::args::BackupArgs;
 
 type Download = BoxStream<'static, Result<Bytes, ValueError>>;
 
-pub(in crate::cli::values) async fn backup(values: &Values, args: BackupArgs) -> Result<(), CliError> {
+pub(in crate::values) async fn backup(values: &Values, args: BackupArgs) -> Result<(), CliError> {
     match save(values, args).await {
         // Other commands succeed if their reader has had enough. Here, it has not got a backup.
         Err(CliError::OutputClosed) => Err(CliError::Output(io::ErrorKind::BrokenPipe.into())),

@@ -8,13 +8,13 @@ use overlay_client::{ObjectName, TenantId, Topic, TopicFilter};
 use overlay_files::follower::NotifyUrl;
 use overlay_files::source::Exclude;
 use overlay_files::target::TemplateHash;
-use overlay_sidecar::format::time::{parse_duration, parse_value_ttl};
-use overlay_sidecar::format::value_json::keys;
+use overlay_formats::time::{parse_duration, parse_value_ttl};
+use overlay_formats::value_json::keys;
 
 use super::entries::{Entries, Entry, Takeovers, entries};
 use super::parse::{content_name, follower_name, mode, one_key, report_ttl, script};
-use crate::cli::args::{StatusFormat, TargetArgs};
-use crate::cli::size;
+use crate::args::{StatusFormat, TargetArgs};
+use crate::size;
 
 const SYNC_HELP: &str = "\
 A key takes a file, or a folder as one archive, which followers switch at once. A prefix takes a folder, with a key \
@@ -113,7 +113,7 @@ pub struct SyncArgs {
     pub(super) exclude: Vec<Exclude>,
     /// How long to wait for a program to close a file that it writes. The sync then fails, while --watch warns and goes
     /// on waiting. With --watch, it is at most a quarter of --ttl. 0s syncs open files as they are [default: 60s]
-    #[arg(long, value_name = "DURATION", value_parser = overlay_service::duration::parse_any)]
+    #[arg(long, value_name = "DURATION", value_parser = overlay_process::duration::parse_any)]
     pub(super) writer_timeout: Option<Duration>,
     /// Accept files that other users can't read, although their copies may be readable. See --mode of 'value follow'
     #[arg(long)]

@@ -7,14 +7,14 @@ use std::time::Duration;
 use indicatif::{HumanBytes, ProgressBar};
 use overlay_client::{TokenFile, Values};
 use overlay_files::{Log, Notice};
-use overlay_service::signals::{Signals, TERMINATION};
+use overlay_process::signals::{Signals, TERMINATION};
+use overlay_process::stderr;
 use tokio::time::Instant;
 
 use super::args::MeshArgs;
-use crate::cli::connect::{connect, locate, locate_sidecar};
-use crate::cli::error::CliError;
-use crate::cli::progress::ProgressBars;
-use crate::stderr;
+use crate::connect::{connect, locate, locate_sidecar};
+use crate::error::CliError;
+use crate::progress::ProgressBars;
 
 /// Where there is no terminal, an upload prints a line this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

@@ -8,7 +8,7 @@ use overlay_files::target::TemplateHash;
 use serde::Deserialize;
 
 use super::parse::{mode, one_key};
-use crate::cli::size;
+use crate::size;
 
 const EXAMPLE: &str = r#"[{"key": "edge/conf", "path": "/etc/nginx/live/"}]"#;
 /// Each entry holds a session, and another while it downloads. A sidecar passes on 64.

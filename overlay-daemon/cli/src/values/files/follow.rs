@@ -6,14 +6,14 @@ use overlay_client::{TokenFile, Values};
 use overlay_files::follower::{
     FollowError, FollowOptions, Follower, Limits, OnceOutcome, Reload, ReportOptions, has_version,
 };
+use overlay_process::stderr;
 use tokio::time::timeout;
 
 use super::args::FollowArgs;
 use super::context::{catch_termination, log, note_path_as_key};
 use super::entries::Entry;
-use crate::cli::error::CliError;
-use crate::cli::expiry_log;
-use crate::stderr;
+use crate::error::CliError;
+use crate::expiry_log;
 
 pub(super) async fn run(args: FollowArgs) -> Result<(), CliError> {
     if let Some(key) = &args.key {

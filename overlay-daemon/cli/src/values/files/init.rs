@@ -8,13 +8,13 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::{env, io};
 
-use overlay_service::signals::{Signals, TERMINATION};
+use overlay_process::signals::{Signals, TERMINATION};
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, wait};
 use tokio::signal::unix::SignalKind;
 
 use super::args::FollowArgs;
 use super::follow;
-use crate::cli::error::CliError;
+use crate::error::CliError;
 
 /// Shells add the number of a signal to this, for the exit code of a command that it has killed.
 const KILLED: i32 = 128;

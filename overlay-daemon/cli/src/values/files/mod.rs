@@ -9,7 +9,7 @@ mod follow;
 mod init;
 mod status;
 
-use crate::cli::error::CliError;
+use crate::error::CliError;
 
 pub(super) use args::FileCommand;
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use overlay_client::{ObjectName, Topic};
-use overlay_sidecar::format::time::parse_duration;
-use overlay_sidecar::format::value_json::key;
+use overlay_formats::time::parse_duration;
+use overlay_formats::value_json::key;
 
 pub(super) fn one_key(text: &str) -> Result<Topic, String> {
     if text.ends_with('*') {

@@ -5,15 +5,15 @@ use std::time::Duration;
 use overlay_client::{Topic, ValueError, printable};
 use overlay_files::short_name;
 use overlay_files::status::{ConfirmationKind, FollowerState, FollowerStatus, Goal, KeyStatus, Survey, Verdict};
-use overlay_service::table;
+use overlay_process::stderr;
+use overlay_process::table;
 use serde::Serialize;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use super::args::StatusArgs;
-use crate::cli::args::StatusFormat;
-use crate::cli::error::CliError;
-use crate::cli::stdout;
-use crate::stderr;
+use crate::args::StatusFormat;
+use crate::error::CliError;
+use crate::stdout;
 
 const SHOW_TIMEOUT: Duration = Duration::from_secs(10);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(300);

@@ -5,14 +5,14 @@ use std::path::Path;
 
 use overlay_client::{TokenFile, Values};
 use overlay_files::source::{DEFAULT_WRITER_TIMEOUT, Empty, PathInput, PathOptions, Private, Source, SyncError};
+use overlay_process::stderr;
 
 use super::args::SyncArgs;
 use super::context::{catch_termination, log, note_path_as_key};
-use crate::cli::error::CliError;
-use crate::cli::expiry_log;
-use crate::cli::stdout;
-use crate::cli::values::{confirm_all, note_folder};
-use crate::stderr;
+use crate::error::CliError;
+use crate::expiry_log;
+use crate::stdout;
+use crate::values::{confirm_all, note_folder};
 
 pub(super) async fn run(args: SyncArgs) -> Result<(), CliError> {
     confirm_all(&args.keys, args.all)?;

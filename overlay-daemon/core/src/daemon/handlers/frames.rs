@@ -18,21 +18,21 @@ use overlay_protocol::time::Time;
 use overlay_protocol::values::ClientVersion;
 
 use crate::admission::request_kind::RequestKind;
+use crate::daemon::Daemon;
+use crate::daemon::limits::admission;
+use crate::daemon::limits::flow_control;
+use crate::daemon::model::events::{Arrival, Output, SessionId};
+use crate::daemon::model::peer_problem::PeerProblem;
+use crate::daemon::model::request::{ENDS_STREAM, KEEPS_STREAM, NO_PAYLOAD};
+use crate::daemon::publish::answers;
+use crate::daemon::publish::uploads;
+use crate::daemon::state::publisher::Publisher;
+use crate::daemon::state::session_state::{SessionKind, SessionState, StreamKind};
+use crate::daemon::streams::object_queue::stream_id;
 use crate::gossip::LinkId;
-use crate::node::Node;
-use crate::node::limits::admission;
-use crate::node::limits::flow_control;
-use crate::node::model::events::{Arrival, Output, SessionId};
-use crate::node::model::peer_problem::PeerProblem;
-use crate::node::model::request::{ENDS_STREAM, KEEPS_STREAM, NO_PAYLOAD};
-use crate::node::publish::answers;
-use crate::node::publish::uploads;
-use crate::node::state::publisher::Publisher;
-use crate::node::state::session_state::{SessionKind, SessionState, StreamKind};
-use crate::node::streams::object_queue::stream_id;
 use crate::values;
 
-impl Node {
+impl Daemon {
     /// Handles a frame. If the frame is a START, `token` is the result of verifying its capability token.
     pub fn handle_frame(
         &mut self,

@@ -1,4 +1,4 @@
-//! The methods of [`Node`](super::Node) that handle frames and timeouts.
+//! The methods of [`Daemon`](super::Daemon) that handle frames and timeouts.
 //!
 //! | Modules | Responsibility |
 //! | --- | --- |

@@ -1,8 +1,8 @@
-//! Connects streams to the object engine, [`crate::transfer`].
+//! Connects streams to the object engine, [`crate::objects`].
 //!
-//! The engine runs on another thread and knows nothing of tokens or quotas. So the node authorizes and admits each
-//! stream, and queues its frames as events. The shell carries events to the engine ([`Node::poll_object_events`]), and
-//! brings commands back ([`Node::handle_object_commands`]).
+//! The engine runs on another thread and knows nothing of tokens or quotas. So the `Daemon` authorizes and admits each
+//! stream, and queues its frames as events. The shell carries events to the engine ([`Daemon::poll_object_events`]), and
+//! brings commands back ([`Daemon::handle_object_commands`]).
 //!
 //! A client's stream is one request, such as a put or a get. A peer stream stays open, and carries all transfers of a
 //! tenant.
@@ -15,16 +15,16 @@ use overlay_protocol::object::ObjectRecord;
 use overlay_protocol::status::{Reason, Rejection, Status};
 use overlay_protocol::time::Time;
 
-use crate::node::Node;
-use crate::node::limits::admission;
-use crate::node::model::events::{Arrival, SessionId};
-use crate::node::model::request::{KEEPS_STREAM, Turn};
-use crate::node::state::session_state::StreamKind;
-use crate::node::state::sessions::PARTIAL;
-use crate::node::streams::object_queue::{MAX_WAITING_BYTES, stream_id};
-use crate::transfer::{Command, Event, ObjectStats, Purpose};
+use crate::daemon::Daemon;
+use crate::daemon::limits::admission;
+use crate::daemon::model::events::{Arrival, SessionId};
+use crate::daemon::model::request::{KEEPS_STREAM, Turn};
+use crate::daemon::state::session_state::StreamKind;
+use crate::daemon::state::sessions::PARTIAL;
+use crate::daemon::streams::object_queue::{MAX_WAITING_BYTES, stream_id};
+use crate::objects::{Command, Event, ObjectStats, Purpose};
 
-impl Node {
+impl Daemon {
     /// Takes the next events for the object engine. Events count in the memory budget until they are taken.
     pub fn poll_object_events(&mut self) -> Vec<Event> {
         // Add the held `Read` records for which there is memory now.
@@ -115,7 +115,7 @@ impl Node {
         }
     }
 
-    /// Admits a record, notes the progress of its request, and queues the record. The node looks only at the records
+    /// Admits a record, notes the progress of its request, and queues the record. The `Daemon` looks only at the records
     /// that affect memory or quotas. All others go to the engine unchecked.
     fn accept_object_record(&mut self, id: SessionId, frame: Frame, arrival: Arrival) -> Result<(), Rejection> {
         let stream = stream_id(id, frame.corr_id);

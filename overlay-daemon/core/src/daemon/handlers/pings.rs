@@ -16,12 +16,12 @@ use overlay_protocol::frame::Frame;
 use overlay_protocol::time::Millis;
 
 use crate::admission::request_kind::RequestKind;
-use crate::node::Node;
-use crate::node::limits::admission;
-use crate::node::model::events::{Arrival, SessionId};
-use crate::node::model::request::{ENDS_STREAM, NO_PAYLOAD, Request};
-use crate::node::state::session_state::{SessionState, StreamKind};
-use crate::node::streams::object_queue::stream_id;
+use crate::daemon::Daemon;
+use crate::daemon::limits::admission;
+use crate::daemon::model::events::{Arrival, SessionId};
+use crate::daemon::model::request::{ENDS_STREAM, NO_PAYLOAD, Request};
+use crate::daemon::state::session_state::{SessionState, StreamKind};
+use crate::daemon::streams::object_queue::stream_id;
 
 /// A pong that waits until the session's subscriptions and watches have caught up.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ struct HeldPong {
 /// The held pongs, at most one for each session, which bounds their memory. If a client pings again, the earlier pong
 /// is sent at once, even if its data is not queued yet.
 #[derive(Debug, Default)]
-pub(in crate::node) struct HeldPongs(BTreeMap<SessionId, HeldPong>);
+pub(in crate::daemon) struct HeldPongs(BTreeMap<SessionId, HeldPong>);
 
 /// Whether a session has a stream whose data a pong could overtake.
 fn has_reading_stream(state: &SessionState) -> bool {
@@ -46,7 +46,7 @@ fn has_reading_stream(state: &SessionState) -> bool {
         .any(|(_, stream)| matches!(stream.kind, StreamKind::Subscribe(_) | StreamKind::Values { .. }))
 }
 
-impl Node {
+impl Daemon {
     /// Answers a ping at once, or holds the pong if it could overtake messages or values.
     pub(super) fn handle_ping(&mut self, id: SessionId, ping: &Frame, arrival: Arrival) {
         let now = arrival.time.now;
@@ -74,7 +74,7 @@ impl Node {
 
     /// Handles the answer to a ping that this daemon sent at `asked_at`. If a peer has answered, gossip learns that the
     /// peer's link was fresh at that time.
-    pub(in crate::node) fn handle_pong(&mut self, id: SessionId, asked_at: Millis, now: Millis) {
+    pub(in crate::daemon) fn handle_pong(&mut self, id: SessionId, asked_at: Millis, now: Millis) {
         self.cx.sessions.count_useless(id, 1);
         // While the ping was unanswered, the session's timer was set to its idle timeout. Set the timer again, because
         // the next ping is due before that.
@@ -86,9 +86,9 @@ impl Node {
         }
     }
 
-    /// Queues a session's held pong, if all data that must precede the pong is queued. The node retries this whenever
+    /// Queues a session's held pong, if all data that must precede the pong is queued. The `Daemon` retries this whenever
     /// the session has sent a batch, or its subscriptions have resumed reading the log.
-    pub(in crate::node) fn release_pong(&mut self, id: SessionId, now: Millis) {
+    pub(in crate::daemon) fn release_pong(&mut self, id: SessionId, now: Millis) {
         if !self.held_pongs.0.contains_key(&id) {
             return;
         }
@@ -106,7 +106,7 @@ impl Node {
     }
 
     /// Forgets a held pong and ends its request, because the pong is queued or the session is gone.
-    pub(in crate::node) fn end_ping(&mut self, id: SessionId) {
+    pub(in crate::daemon) fn end_ping(&mut self, id: SessionId) {
         if let Some(pong) = self.held_pongs.0.remove(&id) {
             self.cx.sessions.end_request(id, pong.request);
         }

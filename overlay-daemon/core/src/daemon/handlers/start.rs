@@ -20,15 +20,15 @@ use overlay_protocol::time::Time;
 use overlay_protocol::values::ClientVersion;
 
 use crate::admission::request_kind::RequestKind;
+use crate::daemon::Daemon;
+use crate::daemon::limits::admission;
+use crate::daemon::model::events::{Arrival, SessionId};
+use crate::daemon::model::peer_problem::{FOREIGN_TENANT, NOT_A_PEER};
+use crate::daemon::model::request::{ENDS_STREAM, KEEPS_STREAM, NO_PAYLOAD, Turn};
+use crate::daemon::model::start_request::StartRequest;
+use crate::daemon::state::publisher::Publisher;
+use crate::daemon::state::session_state::{SessionState, StreamKind, Upload};
 use crate::gossip::SubscriptionKind;
-use crate::node::Node;
-use crate::node::limits::admission;
-use crate::node::model::events::{Arrival, SessionId};
-use crate::node::model::peer_problem::{FOREIGN_TENANT, NOT_A_PEER};
-use crate::node::model::request::{ENDS_STREAM, KEEPS_STREAM, NO_PAYLOAD, Turn};
-use crate::node::model::start_request::StartRequest;
-use crate::node::state::publisher::Publisher;
-use crate::node::state::session_state::{SessionState, StreamKind, Upload};
 
 /// The result of verifying a START's capability token in the session's reader. None if there was no token.
 pub(super) type VerifiedToken = Option<Result<Grant, Rejection>>;
@@ -42,7 +42,7 @@ enum Started {
     Pending(Turn),
 }
 
-impl Node {
+impl Daemon {
     /// Carries out a START, or sends its rejection. A rejected gossip stream is also noted in the health of peers.
     pub(super) fn handle_start(&mut self, id: SessionId, start: &Frame, token: VerifiedToken, arrival: Arrival) {
         let steady_bytes = self.cx.sessions.steady_bytes();
@@ -136,8 +136,8 @@ impl Node {
             StartRequest::Subscribe(request, kind) => self.subscribe(id, start, request, kind, grant, time)?,
             StartRequest::Gossip => self.accept_gossip(id, start, grant, time)?,
             StartRequest::Renew { stream, .. } => self.renew_stream(id, start, stream, grant, time)?,
-            StartRequest::Status => self.send_report(id, start, grant, |node| node.report(time.now))?,
-            StartRequest::Members => self.send_report(id, start, grant, |node| node.members_report(time.now))?,
+            StartRequest::Status => self.send_report(id, start, grant, |daemon| daemon.report(time.now))?,
+            StartRequest::Members => self.send_report(id, start, grant, |daemon| daemon.members_report(time.now))?,
         }
         Ok(Started::Answered)
     }

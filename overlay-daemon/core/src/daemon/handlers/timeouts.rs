@@ -1,19 +1,19 @@
-//! The node's timers.
+//! The `Daemon`'s timers.
 //!
-//! The shell keeps a single timer, which it sets to [`Node::poll_timeout`]. Sessions, tokens, subscriptions and the
+//! The shell keeps a single timer, which it sets to [`Daemon::poll_timeout`]. Sessions, tokens, subscriptions and the
 //! gossip engine have exact deadlines. Checks that need no precision, such as for stalled uploads, run in the tick.
 
 use overlay_protocol::session::TimerAction;
 use overlay_protocol::time::{Millis, Time};
 
-use crate::node::Node;
-use crate::node::limits::admission;
-use crate::node::model::events::SessionId;
-use crate::node::publish::uploads;
-use crate::node::streams::subscriptions::ReviewTrigger;
-use crate::node::streams::token_expiry::EXPIRED;
+use crate::daemon::Daemon;
+use crate::daemon::limits::admission;
+use crate::daemon::model::events::SessionId;
+use crate::daemon::publish::uploads;
+use crate::daemon::streams::subscriptions::ReviewTrigger;
+use crate::daemon::streams::token_expiry::EXPIRED;
 
-impl Node {
+impl Daemon {
     /// Runs every timer that is due.
     pub fn handle_timeout(&mut self, time: Time) {
         let now = time.now;

@@ -1,6 +1,6 @@
 //! Connects streams to the value engine, [`crate::values`].
 //!
-//! The node applies quotas and the memory budget, and the engine produces the answers. A read or a watch consists of
+//! The `Daemon` applies quotas and the memory budget, and the engine produces the answers. A read or a watch consists of
 //! its START alone. On two kinds of streams, the client sends further frames:
 //!
 //! - A *write* sends batches of entries, and then a commit, at which all of them are stored together.
@@ -13,12 +13,12 @@ use overlay_protocol::time::{Millis, Time};
 use overlay_protocol::values::{BatchContents, ClientVersion, KeyChange, Request};
 
 use crate::admission::request_kind::RequestKind;
-use crate::node::Node;
-use crate::node::limits::admission;
-use crate::node::model::events::{Arrival, SessionId};
-use crate::node::model::request::{NO_PAYLOAD, Turn};
-use crate::node::state::session_state::StreamKind;
-use crate::node::streams::object_queue::stream_id;
+use crate::daemon::Daemon;
+use crate::daemon::limits::admission;
+use crate::daemon::model::events::{Arrival, SessionId};
+use crate::daemon::model::request::{NO_PAYLOAD, Turn};
+use crate::daemon::state::session_state::StreamKind;
+use crate::daemon::streams::object_queue::stream_id;
 use crate::routine::STOPPING;
 use crate::values::Caller;
 
@@ -29,7 +29,7 @@ const NO_KEY_CHANGE: Rejection =
 /// exceeds its rate of such frames is paused, and finally closed.
 const RESUME_FRAMES: u32 = 20;
 
-impl Node {
+impl Daemon {
     /// Opens a stream of values. The engine sends all its answers. Returns which side acts next.
     pub(super) fn open_value_stream(
         &mut self,
@@ -112,8 +112,8 @@ impl Node {
     }
 
     /// Lets the engine queue its pending output for peers and clients. The engine collects that output, so that it
-    /// leaves in few frames. The node calls this before it sends frames, and before a pong that must follow updates.
-    pub(in crate::node) fn flush_values(&mut self, now: Millis) {
+    /// leaves in few frames. The `Daemon` calls this before it sends frames, and before a pong that must follow updates.
+    pub(in crate::daemon) fn flush_values(&mut self, now: Millis) {
         self.cx.values.flush(&mut self.cx.gossip, now, &mut self.cx.sessions);
         self.carry_out_value_commands();
     }

@@ -7,7 +7,7 @@
 //!
 //! For a request, the quotas are checked first, and then the memory. [`crate::admission`] has the rules.
 //!
-//! The node calls this module at these points:
+//! The `Daemon` calls this module at these points:
 //!
 //! | Event | Function |
 //! | --- | --- |
@@ -25,24 +25,24 @@ use overlay_protocol::time::Millis;
 use overlay_protocol::transport::Transport;
 
 use crate::admission::request_kind::{Access, InFlight, RequestKind};
+use crate::daemon::model::events::{Arrival, NewSession, SessionId};
+use crate::daemon::model::request::Request;
+use crate::daemon::state::context::Context;
+use crate::daemon::state::session_state::StreamKind;
 use crate::memory::{SESSION_BYTES, SteadyLimits};
-use crate::node::model::events::{Arrival, NewSession, SessionId};
-use crate::node::model::request::Request;
-use crate::node::state::context::Context;
-use crate::node::state::session_state::StreamKind;
 use crate::readiness::Shedding;
 use crate::routine::STOPPING;
 
 /// The maximum number of sessions that are kept open only to send their rejection. Further rejected sessions are closed
 /// without an answer.
-pub(in crate::node) const MAX_REJECTED_SESSIONS: usize = 256;
+pub(in crate::daemon) const MAX_REJECTED_SESSIONS: usize = 256;
 
 const TOO_MANY_SESSIONS: Rejection = Rejection::retry_after(
     Status::QuotaExhausted,
     "the daemon has too many sessions: raise overlay.max_sessions (spec.limits.maxSessions)",
     1_000,
 );
-pub(in crate::node) const OUT_OF_MEMORY: Rejection = Rejection::retry_after(
+pub(in crate::daemon) const OUT_OF_MEMORY: Rejection = Rejection::retry_after(
     Status::Unavailable,
     "the daemon's memory is used up: raise overlay.memory_bytes (spec.limits.memory)",
     1_000,
@@ -72,7 +72,7 @@ const UNREAD_ANSWERS: Rejection = Rejection::retry_after(
 ///
 /// # Errors
 /// The rejection with which to answer the session's HELLO.
-pub(in crate::node) fn admit_session(cx: &mut Context, new: &NewSession, now: Millis) -> Result<(), Rejection> {
+pub(in crate::daemon) fn admit_session(cx: &mut Context, new: &NewSession, now: Millis) -> Result<(), Rejection> {
     let rejection = match check_session(cx, new) {
         Ok(()) => return Ok(()),
         Err(rejection) => rejection,
@@ -144,7 +144,7 @@ fn accepts(cx: &Context, principal: &Principal) -> bool {
 
 /// Closes the sessions of clients that the configuration no longer lists. Such a client learns the reason only when it
 /// reconnects.
-pub(in crate::node) fn close_removed_clients(cx: &mut Context) {
+pub(in crate::daemon) fn close_removed_clients(cx: &mut Context) {
     let removed = cx.sessions.iter().filter(|(id, state)| {
         !accepts(cx, &state.principal) && state.rejection.is_none() && !cx.sessions.is_closing(*id)
     });
@@ -157,8 +157,8 @@ pub(in crate::node) fn close_removed_clients(cx: &mut Context) {
 /// Evicts idle QUIC clients, oldest first, until memory is below the shed threshold (I-6).
 ///
 /// A QUIC session takes so much memory that clients without a token could otherwise block all writes.
-/// The node calls this at each tick.
-pub(in crate::node) fn close_idle_under_pressure(cx: &mut Context, now: Millis) {
+/// The `Daemon` calls this at each tick.
+pub(in crate::daemon) fn close_idle_under_pressure(cx: &mut Context, now: Millis) {
     let percent = cx.config.readiness.shed_at_percent;
     if cx.sessions.memory_utilization() < percent {
         return;
@@ -184,7 +184,7 @@ pub(in crate::node) fn close_idle_under_pressure(cx: &mut Context, now: Millis) 
 ///
 /// # Errors
 /// The request has ended, and the caller sends this rejection.
-pub(in crate::node) fn begin_request(
+pub(in crate::daemon) fn begin_request(
     cx: &mut Context,
     id: SessionId,
     kind: RequestKind,
@@ -222,7 +222,7 @@ fn admit_request(cx: &mut Context, id: SessionId, kind: RequestKind, bytes: u64,
 /// The START of a write names no keys, so admission is completed at the first batch. It is repeated if a later batch
 /// has stricter rules, for example if values follow deletions. Every other batch is only checked for memory, because a
 /// write does not announce its size.
-pub(in crate::node) fn admit_batch(
+pub(in crate::daemon) fn admit_batch(
     cx: &mut Context,
     id: SessionId,
     corr_id: u64,
@@ -254,7 +254,7 @@ pub(in crate::node) fn admit_batch(
 
 /// Admits a piece of an object's upload. A running upload continues while new writes are shed, but leaves half of the
 /// memory above the shed threshold to readers and peers.
-pub(in crate::node) fn admit_piece(cx: &Context, bytes: u64) -> Result<(), Rejection> {
+pub(in crate::daemon) fn admit_piece(cx: &Context, bytes: u64) -> Result<(), Rejection> {
     let percent = cx.config.readiness.shed_at_percent.midpoint(100);
     if cx.sessions.has_memory_for(bytes, percent) { Ok(()) } else { Err(SHORT_OF_MEMORY) }
 }
@@ -293,14 +293,14 @@ fn check_memory(cx: &Context, access: Access, bytes: u64) -> Result<(), Rejectio
 
 /// Admits an answer that is queued at once, however slowly the session reads. Above three quarters of the shed
 /// threshold, a session must first read its earlier answers, so that they don't pile up until writes are shed.
-pub(in crate::node) fn admit_answer(cx: &Context, id: SessionId) -> Result<(), Rejection> {
+pub(in crate::daemon) fn admit_answer(cx: &Context, id: SessionId) -> Result<(), Rejection> {
     let is_behind = cx.sessions.unsent_bytes(id) >= WRITE_BYTES as u64;
     let is_memory_short = !cx.sessions.has_memory_for(0, cx.config.readiness.shed_at_percent / 4 * 3);
     if is_behind && is_memory_short { Err(UNREAD_ANSWERS) } else { Ok(()) }
 }
 
 /// Admits a stream if there is memory for it. Hundreds of streams take more memory than their session does.
-pub(in crate::node) fn admit_stream(cx: &Context, kind: StreamKind) -> Result<StreamKind, Rejection> {
+pub(in crate::daemon) fn admit_stream(cx: &Context, kind: StreamKind) -> Result<StreamKind, Rejection> {
     let bytes = kind.memory();
     let stays_open = matches!(kind, StreamKind::Subscribe(_) | StreamKind::Values { watched: 1.., .. });
     let may_stay = !stays_open || steady_bytes(cx) + bytes <= steady_limits(cx).total;

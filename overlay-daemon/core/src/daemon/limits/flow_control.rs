@@ -6,7 +6,7 @@
 //! | A peer's gossip | Above a rate limit, the daemon pauses reading. |
 //! | [Useless frames](overlay_protocol::flood) | The daemon pauses reading, and finally closes the session. |
 //!
-//! Handlers count useless frames with `count_useless`. After handling a frame, the node calls `acknowledge` and then
+//! Handlers count useless frames with `count_useless`. After handling a frame, the `Daemon` calls `acknowledge` and then
 //! `check_flood`. It calls `limit_gossip` for each record of a peer.
 //!
 //! `Output::PauseReading` asks the code that owns the socket to stop reading until a given time. The transport's own
@@ -19,18 +19,18 @@ use overlay_protocol::record::Record;
 use overlay_protocol::status::{Rejection, Status};
 use overlay_protocol::time::Millis;
 
-use crate::node::model::events::{Output, SessionId};
-use crate::node::model::request::KEEPS_STREAM;
-use crate::node::state::context::Context;
-use crate::node::state::session_state::{StreamKind, Upload};
-use crate::node::state::sessions::PARTIAL;
+use crate::daemon::model::events::{Output, SessionId};
+use crate::daemon::model::request::KEEPS_STREAM;
+use crate::daemon::state::context::Context;
+use crate::daemon::state::session_state::{StreamKind, Upload};
+use crate::daemon::state::sessions::PARTIAL;
 
 /// Counts a gossip record, and pauses reading if the peer exceeds its rate. This drops no message and closes no
 /// session.
 ///
 /// `record` decides the cost: a record with a long list of ids counts as several. `record` is None for a record of the
 /// key-value store, which has its own format and counts as one.
-pub(in crate::node) fn limit_gossip(cx: &mut Context, id: SessionId, record: Option<&Record>, now: Millis) {
+pub(in crate::daemon) fn limit_gossip(cx: &mut Context, id: SessionId, record: Option<&Record>, now: Millis) {
     let Some(state) = cx.sessions.get_mut(id) else { return };
     let is_within_limit = state.limits.admit_gossip(record, now);
     if !is_within_limit {
@@ -42,7 +42,7 @@ pub(in crate::node) fn limit_gossip(cx: &mut Context, id: SessionId, record: Opt
 ///
 /// That number is the *window*. It is the largest size of a message, less the chunks of an unfinished message. The
 /// answer comes in addition to any answer to the frame itself.
-pub(in crate::node) fn acknowledge(cx: &mut Context, id: SessionId, request: &Frame) {
+pub(in crate::daemon) fn acknowledge(cx: &mut Context, id: SessionId, request: &Frame) {
     if !request.flags.has(Flags::ACK_REQ) {
         return;
     }
@@ -70,7 +70,7 @@ pub(in crate::node) fn acknowledge(cx: &mut Context, id: SessionId, request: &Fr
 ///
 /// The frames counted since the last call are charged to the session's token bucket. While the bucket is empty, reading
 /// pauses for 100 ms at a time. After 10 s of such pauses, the session is closed.
-pub(in crate::node) fn check_flood(cx: &mut Context, id: SessionId, now: Millis) {
+pub(in crate::daemon) fn check_flood(cx: &mut Context, id: SessionId, now: Millis) {
     let verdict = cx.sessions.open_mut(id).map(|state| state.limits.check_flood(now));
     match verdict {
         None | Some(FloodVerdict::Continue) => {}

@@ -8,9 +8,9 @@ use overlay_protocol::identity::{Incarnation, TenantId};
 use overlay_protocol::record::{MemberInfo, Name, Record};
 use overlay_protocol::time::{Deadline, Millis};
 
+use crate::daemon::model::events::SessionId;
+use crate::daemon::state::context::Context;
 use crate::gossip::{LinkId, LinkOutboxes};
-use crate::node::model::events::SessionId;
-use crate::node::state::context::Context;
 use crate::outbox::{Source, TrafficClass};
 
 /// The memory that all infos may take. One that does not fit is ignored, and its daemon is shown as unknown.
@@ -38,7 +38,7 @@ struct Stream {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::node) struct Directory {
+pub(in crate::daemon) struct Directory {
     entries: BTreeMap<Incarnation, Entry>,
     bytes: usize,
     /// The part of `bytes` that this daemon's own info takes.
@@ -49,7 +49,13 @@ pub(in crate::node) struct Directory {
 }
 
 impl Directory {
-    pub(in crate::node) fn handle_infos(&mut self, cx: &Context, from: SessionId, infos: Vec<MemberInfo>, now: Millis) {
+    pub(in crate::daemon) fn handle_infos(
+        &mut self,
+        cx: &Context,
+        from: SessionId,
+        infos: Vec<MemberInfo>,
+        now: Millis,
+    ) {
         self.update_streams(cx);
         for info in infos {
             let author = info.author;
@@ -106,11 +112,11 @@ impl Directory {
         }
     }
 
-    pub(in crate::node) fn poll_timeout(&self) -> Option<Millis> {
+    pub(in crate::daemon) fn poll_timeout(&self) -> Option<Millis> {
         self.next_flush.get()
     }
 
-    pub(in crate::node) fn handle_timeout(&mut self, cx: &mut Context, now: Millis) {
+    pub(in crate::daemon) fn handle_timeout(&mut self, cx: &mut Context, now: Millis) {
         if self.next_flush.take_due(now) {
             self.flush(cx);
         }
@@ -164,7 +170,7 @@ impl Directory {
     }
 
     /// The memory that the infos of other daemons take.
-    pub(in crate::node) fn memory(&self) -> u64 {
+    pub(in crate::daemon) fn memory(&self) -> u64 {
         self.bytes.saturating_sub(self.own_bytes) as u64
     }
 }

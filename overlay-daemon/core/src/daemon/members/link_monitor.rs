@@ -7,8 +7,8 @@ use overlay_protocol::limits::utilization;
 use overlay_protocol::time::Millis;
 
 use super::HOLD_MS;
+use crate::daemon::model::events::SessionId;
 use crate::members::{LinkProblem, Traffic};
-use crate::node::model::events::SessionId;
 
 /// Rates are measured over this many ticks.
 const RATE_TICKS: usize = 5;

@@ -2,8 +2,8 @@
 
 use overlay_protocol::time::Millis;
 
+use crate::daemon::model::events::Output;
 use crate::gossip::Bottleneck;
-use crate::node::model::events::Output;
 
 const WARN_AFTER_MS: u64 = 60_000;
 /// Clients slow down when they are throttled, so even a lasting overload has long pauses between its rejections.
@@ -11,10 +11,10 @@ const PAUSE_MS: u64 = 30_000;
 
 /// A time in which messages were throttled, without a pause of [`PAUSE_MS`].
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct Episode {
-    pub(in crate::node) since: Millis,
+pub(in crate::daemon) struct Episode {
+    pub(in crate::daemon) since: Millis,
     /// The latest cause.
-    pub(in crate::node) bottleneck: Bottleneck,
+    pub(in crate::daemon) bottleneck: Bottleneck,
     latest: Millis,
 }
 

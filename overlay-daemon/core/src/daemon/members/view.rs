@@ -10,15 +10,15 @@ use overlay_protocol::transport::Transport;
 
 use super::link_monitor::LinkMonitor;
 use super::{Members, newest_session};
+use crate::daemon::peers::peering::Peering;
+use crate::daemon::state::context::Context;
 use crate::gossip::{Overview, REMOVED, UNMET};
 use crate::members::{LinkProblem, LinkState, Member, MemberLink, MemberName, MemberStatus, MeshView, OwnLink};
-use crate::node::peers::peering::Peering;
-use crate::node::state::context::Context;
 
 const FORMAT: u32 = 1;
 
 impl Members {
-    pub(in crate::node) fn view(&self, cx: &Context, peering: &Peering, now: Millis) -> MeshView {
+    pub(in crate::daemon) fn view(&self, cx: &Context, peering: &Peering, now: Millis) -> MeshView {
         let own = self.own_info(cx, peering, now);
         let mut links: Vec<_> =
             cx.peers.iter().map(|(index, peer)| self.own_link(cx, peering, index, peer, now)).collect();

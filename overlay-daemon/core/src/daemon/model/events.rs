@@ -1,4 +1,4 @@
-//! The inputs and outputs of the node.
+//! The inputs and outputs of the `Daemon`.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -55,8 +55,8 @@ impl NewSession {
     }
 
     /// Bytes that the transport buffers in this process. QUIC's windows count, but TCP's buffers are in the kernel.
-    /// The node charges these bytes to its memory budget.
-    pub(in crate::node) fn transport_bytes(&self) -> u64 {
+    /// The `Daemon` charges these bytes to its memory budget.
+    pub(in crate::daemon) fn transport_bytes(&self) -> u64 {
         match self.transport {
             Some(Transport::Quic) => QUIC_BYTES,
             Some(Transport::Tcp | Transport::Tor) | None => 0,
@@ -67,10 +67,10 @@ impl NewSession {
 /// When a frame has arrived.
 #[derive(Clone, Copy, Debug)]
 pub struct Arrival {
-    /// When the node gets the frame.
+    /// When the `Daemon` gets the frame.
     pub time: Time,
     /// When the shell read the frame from the socket, since a fixed moment of the shell's choice. Latencies need more
-    /// precision than [`Time`] has. The node only hands this back in [`Output::RequestEnded`].
+    /// precision than [`Time`] has. The `Daemon` only hands this back in [`Output::RequestEnded`].
     pub received_at: Duration,
 }
 
@@ -146,12 +146,12 @@ pub enum Output {
     /// Count a session as active in the metrics, because its HELLO was accepted.
     Established(SessionId),
     /// Read nothing from a session until then; [`Millis::NEVER`] means never again.
-    /// The node uses this to slow down a sender that exceeds its rate, and for a session that is closing.
+    /// The `Daemon` uses this to slow down a sender that exceeds its rate, and for a session that is closing.
     PauseReading(SessionId, Millis),
 }
 
 /// When this daemon's credentials expire, in milliseconds since 1970.
-/// The shell reports these times, and the node only shows them in its status.
+/// The shell reports these times, and the `Daemon` only shows them in its status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CredentialExpiry {
     /// The certificate.

@@ -23,16 +23,16 @@ const MAX_REASON_CHARS: usize = 200;
 
 /// The answer to a gossip stream of a daemon that isn't a configured peer. Other versions of the program recognize
 /// it by this text.
-pub(in crate::node) const NOT_A_PEER: Rejection =
+pub(in crate::daemon) const NOT_A_PEER: Rejection =
     Rejection::new(Status::Forbidden, "this identity is not a configured peer");
 
 /// The answer to a stream for a tenant that isn't configured. Peers recognize it by this text.
-pub(in crate::node) const FOREIGN_TENANT: Rejection =
+pub(in crate::daemon) const FOREIGN_TENANT: Rejection =
     Rejection::new(Status::Forbidden, "this daemon does not carry the tenant");
 
 /// Whether a peer has rejected a stream with [`FOREIGN_TENANT`]. Gossip must then not count on that peer to confirm
 /// the tenant's messages.
-pub(in crate::node) fn is_foreign_tenant(rejection: &Frame) -> bool {
+pub(in crate::daemon) fn is_foreign_tenant(rejection: &Frame) -> bool {
     rejection.code == FOREIGN_TENANT.status.code() && message(rejection) == FOREIGN_TENANT.message
 }
 
@@ -106,12 +106,12 @@ impl PeerProblem {
     }
 
     /// Whether this problem has kept a session from beginning.
-    pub(in crate::node) fn is_failed_attempt(&self) -> bool {
+    pub(in crate::daemon) fn is_failed_attempt(&self) -> bool {
         matches!(self, Self::Unreachable(_) | Self::CertificateRefused(_) | Self::SessionRejected(_) | Self::TooOld)
     }
 
     /// The problem of a connection that failed before the answer to HELLO. Its text begins with `context`.
-    pub(in crate::node) fn before_session(context: &str, problem: &ConnectionProblem) -> Self {
+    pub(in crate::daemon) fn before_session(context: &str, problem: &ConnectionProblem) -> Self {
         let text = format!("{context}{problem}");
         match problem {
             ConnectionProblem::Certificate(_) => Self::CertificateRefused(text),
@@ -120,7 +120,7 @@ impl PeerProblem {
     }
 
     /// The problem behind a peer's rejection of a gossip stream.
-    pub(in crate::node) fn of_stream(rejection: &Frame) -> Self {
+    pub(in crate::daemon) fn of_stream(rejection: &Frame) -> Self {
         let message = message(rejection);
         match rejection.code {
             code if code == Status::Unauthorized.code() => Self::TokenRejected(message),
@@ -130,7 +130,7 @@ impl PeerProblem {
     }
 
     /// The problem behind a peer's rejection of HELLO.
-    pub(in crate::node) fn of_hello(rejection: &Frame) -> Self {
+    pub(in crate::daemon) fn of_hello(rejection: &Frame) -> Self {
         Self::SessionRejected(message(rejection))
     }
 }

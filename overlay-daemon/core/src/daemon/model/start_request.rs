@@ -14,7 +14,7 @@ use overlay_protocol::values::Scope;
 
 use crate::admission::request_kind::RequestKind;
 use crate::gossip::SubscriptionKind;
-use crate::transfer::Purpose;
+use crate::objects::Purpose;
 
 /// The payload is an operation, but not one of the frame's protocol, which the wire format calls `app_proto_id`.
 const NO_SUCH_OPERATION: Rejection = Rejection::new(Status::BadRequest, "this app_proto_id has no such operation");
@@ -28,7 +28,7 @@ const NO_VALUE_REQUEST: Rejection =
 
 /// An operation that is valid for the protocol of its START.
 #[derive(Debug)]
-pub(in crate::node) enum StartRequest {
+pub(in crate::daemon) enum StartRequest {
     Publish {
         topic: Topic,
         /// Identifies the publisher across streams. Without it, the stream is a publisher of its own.
@@ -58,7 +58,7 @@ pub(in crate::node) enum StartRequest {
 
 impl StartRequest {
     /// Decodes a START. Rejects a payload that is malformed, or is not an operation of the frame's protocol.
-    pub(in crate::node) fn decode(start: &Frame) -> Result<Self, Rejection> {
+    pub(in crate::daemon) fn decode(start: &Frame) -> Result<Self, Rejection> {
         if start.app == AppProto::VALUES {
             // END would close the client's side of the stream at once. No request for values may do that.
             if start.flags.has(Flags::END) {
@@ -115,7 +115,7 @@ impl StartRequest {
     }
 
     /// The class under which the daemon admits and counts this request.
-    pub(in crate::node) fn kind(&self) -> RequestKind {
+    pub(in crate::daemon) fn kind(&self) -> RequestKind {
         match self {
             Self::Publish { .. } => RequestKind::PublishStream,
             Self::Subscribe(..) => RequestKind::Subscribe,

@@ -23,10 +23,10 @@ use overlay_protocol::status::{ErrorBody, Reason, Status};
 use overlay_protocol::time::{Millis, Time};
 
 use super::peer_health::PeerHealthTable;
-use crate::node::model::events::SessionId;
-use crate::node::model::peer_problem::{PeerProblem, is_foreign_tenant};
-use crate::node::state::context::Context;
-use crate::node::state::session_state::StreamKind;
+use crate::daemon::model::events::SessionId;
+use crate::daemon::model::peer_problem::{PeerProblem, is_foreign_tenant};
+use crate::daemon::state::context::Context;
+use crate::daemon::state::session_state::StreamKind;
 
 /// Milliseconds before a gossip stream is opened again after a rejection that isn't temporary. The peer
 /// may not have the keys of a new token yet.
@@ -52,7 +52,7 @@ fn tenant_up(cx: &mut Context, id: SessionId, tenant: TenantId, time: Time) {
 
 /// Opens and renews the streams. The streams themselves are stored in their sessions.
 #[derive(Debug)]
-pub(in crate::node) struct GossipStreams {
+pub(in crate::daemon) struct GossipStreams {
     /// The capability token that this daemon presents to its peers.
     token: PeerToken,
     /// Incremented whenever `token` changes. A stream of an older generation needs renewal.
@@ -61,12 +61,12 @@ pub(in crate::node) struct GossipStreams {
 }
 
 impl GossipStreams {
-    pub(in crate::node) fn new(incarnation: Incarnation) -> Self {
+    pub(in crate::daemon) fn new(incarnation: Incarnation) -> Self {
         Self { token: PeerToken::default(), generation: 0, jitter: Jitter::new(incarnation.0) }
     }
 
     /// The token for gossip. The separate sessions that carry objects between peers present it too.
-    pub(in crate::node) fn token(&self) -> &Bytes {
+    pub(in crate::daemon) fn token(&self) -> &Bytes {
         &self.token.0
     }
 
@@ -87,8 +87,8 @@ impl GossipStreams {
     }
 
     /// While this daemon sheds writes, puts all peer sessions into a backoff so that they open no streams (I-6). Open
-    /// streams continue. The node calls this at each tick, which extends the backoff for as long as the overload lasts.
-    pub(in crate::node) fn back_off_under_pressure(&mut self, cx: &mut Context, now: Millis) {
+    /// streams continue. The `Daemon` calls this at each tick, which extends the backoff for as long as the overload lasts.
+    pub(in crate::daemon) fn back_off_under_pressure(&mut self, cx: &mut Context, now: Millis) {
         if !cx.shedding.is_on() {
             return;
         }
@@ -103,7 +103,7 @@ impl GossipStreams {
 
     /// Opens the gossip streams that a peer's session lacks, one for each tenant. Called when the session becomes
     /// active, and when a backoff ends.
-    pub(in crate::node) fn open_gossip(&mut self, cx: &mut Context, id: SessionId) {
+    pub(in crate::daemon) fn open_gossip(&mut self, cx: &mut Context, id: SessionId) {
         let token_generation = self.generation;
         for tenant in cx.config.overlay.tenants.clone() {
             // No stream is opened during a backoff. This method is called again when the backoff ends.
@@ -130,7 +130,7 @@ impl GossipStreams {
     }
 
     /// Handles a peer's response on an outbound gossip stream.
-    pub(in crate::node) fn handle_gossip_response(
+    pub(in crate::daemon) fn handle_gossip_response(
         &mut self,
         cx: &mut Context,
         health: &mut PeerHealthTable,
@@ -228,7 +228,7 @@ impl GossipStreams {
 
     /// Ends a backoff early and reopens the rejected streams. Called when the peer is likely to accept them now: this
     /// daemon has a new token, or the peer has opened a stream of its own, and so lists this daemon.
-    pub(in crate::node) fn retry_gossip(&mut self, cx: &mut Context, id: SessionId) {
+    pub(in crate::daemon) fn retry_gossip(&mut self, cx: &mut Context, id: SessionId) {
         // The backoff from `back_off_under_pressure` must last for as long as writes are shed.
         if cx.shedding.is_on() {
             return;
@@ -244,7 +244,7 @@ impl GossipStreams {
 
     /// Renews this daemon's gossip streams to a peer that have an older token. From the START on,
     /// everything that is queued or sent belongs to the new stream.
-    pub(in crate::node) fn renew_gossip(&mut self, cx: &mut Context, id: SessionId) {
+    pub(in crate::daemon) fn renew_gossip(&mut self, cx: &mut Context, id: SessionId) {
         let token_generation = self.generation;
         let Some(state) = cx.sessions.open_mut(id) else { return };
         let Some(peer) = state.peer() else { return };
@@ -319,8 +319,8 @@ impl GossipStreams {
         }
     }
 
-    /// Retries the rejected renewals whose delay has passed. The node calls this at each tick.
-    pub(in crate::node) fn retry_renewals(&mut self, cx: &mut Context, now: Millis) {
+    /// Retries the rejected renewals whose delay has passed. The `Daemon` calls this at each tick.
+    pub(in crate::daemon) fn retry_renewals(&mut self, cx: &mut Context, now: Millis) {
         for id in cx.sessions.linked() {
             let peer = cx.sessions.get_mut(id).and_then(|state| state.peer_mut());
             if let Some(peer) = peer.filter(|peer| peer.renew_at.is_some_and(|at| at <= now)) {
@@ -331,7 +331,7 @@ impl GossipStreams {
     }
 
     /// Replaces the token. If it has changed, retries rejected streams and renews open streams.
-    pub(in crate::node) fn set_token(&mut self, cx: &mut Context, token: PeerToken) {
+    pub(in crate::daemon) fn set_token(&mut self, cx: &mut Context, token: PeerToken) {
         if token != self.token {
             self.token = token;
             self.generation += 1;

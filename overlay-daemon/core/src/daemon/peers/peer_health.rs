@@ -19,10 +19,10 @@ use overlay_protocol::session::State;
 use overlay_protocol::status::{Reason, Rejection};
 use overlay_protocol::time::Millis;
 
-use crate::node::model::events::{Output, SessionId};
-use crate::node::model::peer_problem::{ConnectionProblem, PeerProblem};
-use crate::node::state::context::Context;
-use crate::node::state::session_state::SessionState;
+use crate::daemon::model::events::{Output, SessionId};
+use crate::daemon::model::peer_problem::{ConnectionProblem, PeerProblem};
+use crate::daemon::state::context::Context;
+use crate::daemon::state::session_state::SessionState;
 
 /// The maximum number of distinct problems that are reported in one outage of a peer.
 const MAX_REPORTED: usize = 8;
@@ -56,7 +56,7 @@ struct PeerHealth {
 
 /// The health of the configured peers, and the unlisted daemons by name. Both maps are bounded.
 #[derive(Debug, Default)]
-pub(in crate::node) struct PeerHealthTable {
+pub(in crate::daemon) struct PeerHealthTable {
     peers: BTreeMap<PeerIndex, PeerHealth>,
     unlisted: BTreeMap<String, Unlisted>,
 }
@@ -64,20 +64,20 @@ pub(in crate::node) struct PeerHealthTable {
 impl PeerHealthTable {
     /// Handles a new peers file: keeps only the peers for which `is_same` is true, because an index may now stand for
     /// another peer. Forgets all unlisted daemons, which the new file may list.
-    pub(in crate::node) fn handle_peers(&mut self, is_same: impl Fn(PeerIndex) -> bool) {
+    pub(in crate::daemon) fn handle_peers(&mut self, is_same: impl Fn(PeerIndex) -> bool) {
         self.peers.retain(|index, _| is_same(*index));
         self.unlisted.clear();
     }
 
     /// The last problem with a peer, unless messages could be exchanged since.
-    pub(in crate::node) fn problem(&self, peer: PeerIndex) -> Option<&PeerProblem> {
+    pub(in crate::daemon) fn problem(&self, peer: PeerIndex) -> Option<&PeerProblem> {
         self.peers.get(&peer)?.problem.as_ref()
     }
 }
 
 /// A snapshot of a session that is about to be removed, for [`PeerHealthTable::note_ended`].
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct EndingSession {
+pub(in crate::daemon) struct EndingSession {
     /// The configured peer at the other end. Before HELLO, this is the peer that was dialed.
     peer: Option<PeerIndex>,
     /// Whether this daemon decided to close the session.
@@ -87,7 +87,7 @@ pub(in crate::node) struct EndingSession {
 }
 
 impl EndingSession {
-    pub(in crate::node) fn of(cx: &Context, id: SessionId) -> Self {
+    pub(in crate::daemon) fn of(cx: &Context, id: SessionId) -> Self {
         let in_handshake = cx.sessions.get(id).is_some_and(|state| state.protocol.state() == State::Handshake);
         Self { peer: cx.peer_of(id), closed_here: cx.sessions.is_closing(id), in_handshake }
     }
@@ -97,7 +97,7 @@ impl PeerHealthTable {
     /// Closes a session whose other side has been silent for too long, and records a problem if a peer is lost with it.
     ///
     /// The timeout is counted as a rejection with this `reason`, unless a client has merely left its session unused.
-    pub(in crate::node) fn close_silent(&mut self, cx: &mut Context, id: SessionId, reason: Reason) {
+    pub(in crate::daemon) fn close_silent(&mut self, cx: &mut Context, id: SessionId, reason: Reason) {
         let EndingSession { peer, in_handshake, .. } = EndingSession::of(cx, id);
         let is_unused = cx.sessions.get(id).is_some_and(SessionState::is_unused_client);
         cx.sessions.close(id, (!is_unused).then_some(reason));
@@ -112,7 +112,7 @@ impl PeerHealthTable {
     }
 
     /// Records a problem with a peer, and reports the problem if it is new in this outage.
-    pub(in crate::node) fn note_problem(&mut self, cx: &mut Context, peer: PeerIndex, problem: PeerProblem) {
+    pub(in crate::daemon) fn note_problem(&mut self, cx: &mut Context, peer: PeerIndex, problem: PeerProblem) {
         if cx.peers.get(peer).is_none() {
             return; // it was removed meanwhile
         }
@@ -139,7 +139,7 @@ impl PeerHealthTable {
     }
 
     /// Ends a peer's outage if gossip now flows in both directions. Call it when either side accepts a gossip stream.
-    pub(in crate::node) fn handle_gossip_accepted(&mut self, cx: &mut Context, id: SessionId) {
+    pub(in crate::daemon) fn handle_gossip_accepted(&mut self, cx: &mut Context, id: SessionId) {
         let is_exchanging = cx.sessions.get(id).is_some_and(|state| cx.is_exchanging(id, state));
         if !is_exchanging {
             return;
@@ -154,9 +154,9 @@ impl PeerHealthTable {
 
     /// Records a problem if this daemon has rejected or ended a peer's gossip stream because it is not authorized.
     ///
-    /// The node calls this for every rejected START, and for every stream whose token is no longer valid. `app` is the
+    /// The `Daemon` calls this for every rejected START, and for every stream whose token is no longer valid. `app` is the
     /// protocol of that stream.
-    pub(in crate::node) fn note_rejected_gossip(
+    pub(in crate::daemon) fn note_rejected_gossip(
         &mut self,
         cx: &mut Context,
         id: SessionId,
@@ -172,9 +172,9 @@ impl PeerHealthTable {
     }
 
     /// Reports an unlisted daemon whose START this daemon has rejected: at the first attempt, and once more if the
-    /// attempts last longer than scaling takes. The node calls this for every rejected START, whatever its protocol
+    /// attempts last longer than scaling takes. The `Daemon` calls this for every rejected START, whatever its protocol
     /// `app`.
-    pub(in crate::node) fn note_unlisted(&mut self, cx: &mut Context, id: SessionId, app: AppProto, now: Millis) {
+    pub(in crate::daemon) fn note_unlisted(&mut self, cx: &mut Context, id: SessionId, app: AppProto, now: Millis) {
         if app != AppProto::GOSSIP {
             return;
         }
@@ -207,7 +207,12 @@ impl PeerHealthTable {
 
     /// Records a problem if a peer has lost its last session. Call it after the session was removed. `reason` says why
     /// the connection has ended, and is ignored if this daemon closed it.
-    pub(in crate::node) fn note_ended(&mut self, cx: &mut Context, session: EndingSession, reason: &ConnectionProblem) {
+    pub(in crate::daemon) fn note_ended(
+        &mut self,
+        cx: &mut Context,
+        session: EndingSession,
+        reason: &ConnectionProblem,
+    ) {
         let Some(peer) = session.peer else { return };
         if cx.is_peer_connected(peer) {
             return;

@@ -10,8 +10,8 @@ use overlay_protocol::config::{Peer, PeerIndex, PeerTable};
 use overlay_protocol::identity::{Incarnation, SpiffeId};
 use overlay_protocol::record::Name;
 
-use crate::node::model::peer_problem::PeerProblem;
-use crate::node::state::context::Context;
+use crate::daemon::model::peer_problem::PeerProblem;
+use crate::daemon::state::context::Context;
 
 /// The latest HELLO of a peer that is listed under an alias.
 #[derive(Debug)]
@@ -21,19 +21,19 @@ struct Aliased {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::node) struct PeerNames {
+pub(in crate::daemon) struct PeerNames {
     aliased: BTreeMap<PeerIndex, Aliased>,
 }
 
 impl PeerNames {
     /// The names of the configured peers, as they call themselves in HELLO. The gossip engine knows daemons by these
     /// names.
-    pub(in crate::node) fn all(&self, table: &PeerTable) -> Vec<Name> {
+    pub(in crate::daemon) fn all(&self, table: &PeerTable) -> Vec<Name> {
         table.iter().map(|(index, peer)| self.of(index, peer).into()).collect()
     }
 
     /// What a configured peer calls itself, as far as that is known.
-    pub(in crate::node) fn of<'a>(&'a self, index: PeerIndex, peer: &'a Peer) -> &'a str {
+    pub(in crate::daemon) fn of<'a>(&'a self, index: PeerIndex, peer: &'a Peer) -> &'a str {
         self.aliased.get(&index).map_or(&peer.name, |aliased| &aliased.name)
     }
 
@@ -81,7 +81,7 @@ impl PeerNames {
     }
 
     /// Handles a new peers file. It forgets the entries that have changed, and the names that an entry has taken.
-    pub(in crate::node) fn handle_peers(&mut self, table: &PeerTable, is_same: impl Fn(PeerIndex) -> bool) {
+    pub(in crate::daemon) fn handle_peers(&mut self, table: &PeerTable, is_same: impl Fn(PeerIndex) -> bool) {
         self.aliased.retain(|index, peer| is_same(*index) && !is_listed(table, &peer.name));
     }
 

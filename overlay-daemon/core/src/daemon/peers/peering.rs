@@ -26,21 +26,21 @@ use super::peer_health::PeerHealthTable;
 use super::peer_names::PeerNames;
 use super::placement::Placement;
 use super::replacements::Replacements;
+use crate::daemon::model::events::{Output, SessionId};
+use crate::daemon::model::peer_problem::PeerProblem;
+use crate::daemon::state::context::Context;
+use crate::daemon::state::session_state::{PeerSession, SessionKind};
 use crate::failure_domain::{Exclusions, Proximity};
 use crate::gossip::{MAX_LINKS, PlacementRules, Remote};
-use crate::node::model::events::{Output, SessionId};
-use crate::node::model::peer_problem::PeerProblem;
-use crate::node::state::context::Context;
-use crate::node::state::session_state::{PeerSession, SessionKind};
-use crate::transfer::Peers;
+use crate::objects::Peers;
 
 /// The minimum time for which a removed peer's session stays open. The peer may go on running after its removal here,
 /// until all other daemons have read their new peers files too.
 const MIN_LINGER_MS: u64 = 5_000;
 
 #[derive(Debug)]
-pub(in crate::node) struct Peering {
-    pub(in crate::node) names: PeerNames,
+pub(in crate::daemon) struct Peering {
+    pub(in crate::daemon) names: PeerNames,
     /// Peers that were added while this daemon ran, and have had no session yet. While there are any, the sessions in
     /// `removed` stay open, because the new peers may be their replacements.
     awaited: BTreeSet<PeerIndex>,
@@ -48,13 +48,13 @@ pub(in crate::node) struct Peering {
     removed: BTreeMap<SessionId, Millis>,
     /// The Kubernetes node of each peer.
     placement: Placement,
-    pub(in crate::node) replacements: Replacements,
-    pub(in crate::node) health: PeerHealthTable,
-    pub(in crate::node) streams: GossipStreams,
+    pub(in crate::daemon) replacements: Replacements,
+    pub(in crate::daemon) health: PeerHealthTable,
+    pub(in crate::daemon) streams: GossipStreams,
 }
 
 impl Peering {
-    pub(in crate::node) fn new(incarnation: Incarnation, peers: &PeerTable) -> Self {
+    pub(in crate::daemon) fn new(incarnation: Incarnation, peers: &PeerTable) -> Self {
         Self {
             names: PeerNames::default(),
             awaited: BTreeSet::new(),
@@ -67,7 +67,7 @@ impl Peering {
     }
 
     /// Cancels the delayed close of a session that has ended.
-    pub(in crate::node) fn forget_session(&mut self, id: SessionId) {
+    pub(in crate::daemon) fn forget_session(&mut self, id: SessionId) {
         self.removed.remove(&id);
         self.replacements.forget_session(id);
     }
@@ -93,7 +93,7 @@ impl Peering {
     /// Turns a session into a peer session, if its HELLO and certificate match a configured peer. Without a match, a
     /// session that this daemon dialed is closed. `daemon` is None unless the other end has introduced itself as a
     /// daemon.
-    pub(in crate::node) fn handle_peer_hello(
+    pub(in crate::daemon) fn handle_peer_hello(
         &mut self,
         cx: &mut Context,
         id: SessionId,
@@ -159,7 +159,7 @@ impl Peering {
     }
 
     /// Reports a daemon that is refused for its version, if it is a configured peer.
-    pub(in crate::node) fn note_too_old(&mut self, cx: &mut Context, id: SessionId, daemon: &DaemonHello) {
+    pub(in crate::daemon) fn note_too_old(&mut self, cx: &mut Context, id: SessionId, daemon: &DaemonHello) {
         let Some(state) = cx.sessions.get(id) else { return };
         let Principal::Certificate(identity) = &state.principal else { return };
         if let Some(peer) = self.names.recognize(&cx.peers, identity, &daemon.name, state.dialed) {
@@ -218,7 +218,7 @@ impl Peering {
     }
 
     /// Applies changed idle timeouts to all links.
-    pub(in crate::node) fn update_silence_timeouts(&mut self, cx: &mut Context) {
+    pub(in crate::daemon) fn update_silence_timeouts(&mut self, cx: &mut Context) {
         let links: Vec<_> =
             cx.sessions.peers().map(|(id, _, peer)| (peer.link, self.silence_timeout_ms(cx, id))).collect();
         for (link, silence_timeout_ms) in links {
@@ -270,7 +270,7 @@ impl Peering {
     }
 
     /// Closes the sessions of removed peers that have had time to drain. Called once a second.
-    pub(in crate::node) fn close_removed_peers(&mut self, cx: &mut Context, now: Millis) {
+    pub(in crate::daemon) fn close_removed_peers(&mut self, cx: &mut Context, now: Millis) {
         // When a mesh grows, a daemon may get new peers in place of old ones. It keeps the old sessions until all new
         // peers have connected.
         if !self.awaited.is_empty() {
@@ -286,7 +286,7 @@ impl Peering {
     }
 
     /// Removes the link of a closed session. Reports the peer as disconnected unless it has another session.
-    pub(in crate::node) fn remove_peer(&mut self, cx: &mut Context, peer: &PeerSession) {
+    pub(in crate::daemon) fn remove_peer(&mut self, cx: &mut Context, peer: &PeerSession) {
         cx.gossip.handle_link_down(peer.link, &mut cx.sessions);
         cx.values.handle_link_down(peer.link);
         // A peer without an index has left the peers file, so there is no entry to report on.
@@ -298,7 +298,7 @@ impl Peering {
 
     /// Summarizes the peers for the object engine, which must know whether an object needs a second copy, and which
     /// peers may hold that copy.
-    pub(in crate::node) fn object_peers(&self, cx: &Context) -> Peers {
+    pub(in crate::daemon) fn object_peers(&self, cx: &Context) -> Peers {
         let doubt = cx.gossip.doubt().map(|doubt| doubt.cause);
         Peers {
             count: cx.peers.iter().count(),
@@ -309,8 +309,8 @@ impl Peering {
         }
     }
 
-    /// Switches to a new peers file. [`crate::node::Node::handle_peers`] lists the effects on open sessions.
-    pub(in crate::node) fn replace_peers(&mut self, cx: &mut Context, table: PeerTable, time: Time) {
+    /// Switches to a new peers file. [`crate::daemon::Daemon::handle_peers`] lists the effects on open sessions.
+    pub(in crate::daemon) fn replace_peers(&mut self, cx: &mut Context, table: PeerTable, time: Time) {
         let old = std::mem::replace(&mut cx.peers, table);
 
         // An index may now stand for another peer, so forget the state of every entry that has changed.

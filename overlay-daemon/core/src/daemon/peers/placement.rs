@@ -31,12 +31,12 @@ pub(super) struct Placement {
 }
 
 impl Placement {
-    pub(in crate::node) fn new(peers: impl Iterator<Item = PeerIndex>) -> Self {
+    pub(in crate::daemon) fn new(peers: impl Iterator<Item = PeerIndex>) -> Self {
         Self { seen: BTreeMap::new(), unseen: peers.collect() }
     }
 
     /// Records the node that a peer names in its HELLO. A peer that names none counts for no node at all.
-    pub(in crate::node) fn handle_hello(&mut self, peer: PeerIndex, node: Option<&str>) {
+    pub(in crate::daemon) fn handle_hello(&mut self, peer: PeerIndex, node: Option<&str>) {
         self.unseen.remove(&peer);
         match node {
             Some(node) => self.seen.insert(peer, node.to_owned()),
@@ -45,7 +45,7 @@ impl Placement {
     }
 
     /// Forgets the peers that a new peers file has removed or changed, since their indexes may now stand for others.
-    pub(in crate::node) fn retain(&mut self, is_configured: impl Fn(PeerIndex) -> bool) {
+    pub(in crate::daemon) fn retain(&mut self, is_configured: impl Fn(PeerIndex) -> bool) {
         self.seen.retain(|peer, _| is_configured(*peer));
         self.unseen.retain(|peer| is_configured(*peer));
     }

@@ -15,10 +15,10 @@ use std::collections::BTreeMap;
 use overlay_protocol::freshness::fresh_ms;
 use overlay_protocol::time::Millis;
 
+use crate::daemon::model::events::SessionId;
+use crate::daemon::state::context::Context;
+use crate::daemon::state::session_state::SessionState;
 use crate::gossip::LinkOutboxes;
-use crate::node::model::events::SessionId;
-use crate::node::state::context::Context;
-use crate::node::state::session_state::SessionState;
 
 /// How far the new session has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ struct Overlap {
 
 /// The overlaps, by their new session. There is at most one for each process of a peer.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Replacements(BTreeMap<SessionId, Overlap>);
+pub(in crate::daemon) struct Replacements(BTreeMap<SessionId, Overlap>);
 
 impl Replacements {
     /// Whether a session stays open only until its replacement is live.
@@ -73,14 +73,14 @@ impl Replacements {
     }
 
     /// Handles the answer to a ping. A session has only one ping at a time.
-    pub(in crate::node) fn handle_pong(&mut self, id: SessionId) {
+    pub(in crate::daemon) fn handle_pong(&mut self, id: SessionId) {
         if let Some(overlap) = self.0.get_mut(&id).filter(|overlap| overlap.stage == Stage::Pinged) {
             overlap.stage = Stage::Live;
         }
     }
 
     /// Takes the next step of each overlap.
-    pub(in crate::node) fn handle_tick(&mut self, cx: &mut Context, now: Millis) {
+    pub(in crate::daemon) fn handle_tick(&mut self, cx: &mut Context, now: Millis) {
         for (&new, overlap) in &mut self.0 {
             if cx.sessions.is_closing(new) || cx.sessions.is_closing(overlap.old) {
                 continue;

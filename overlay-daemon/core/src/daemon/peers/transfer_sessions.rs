@@ -24,58 +24,58 @@ use overlay_protocol::record::Record;
 use overlay_protocol::session::Role;
 use overlay_protocol::status::{Rejection, Status};
 
+use crate::daemon::model::events::{Output, SessionId};
+use crate::daemon::model::peer_problem::NOT_A_PEER;
+use crate::daemon::state::context::Context;
+use crate::daemon::state::session_state::{SessionKind, StreamKind};
 use crate::gossip::LinkOutboxes;
-use crate::node::model::events::{Output, SessionId};
-use crate::node::model::peer_problem::NOT_A_PEER;
-use crate::node::state::context::Context;
-use crate::node::state::session_state::{SessionKind, StreamKind};
 use crate::outbox::{Source, TrafficClass};
 
 #[derive(Debug, Default)]
-pub(in crate::node) struct TransferSessions {
+pub(in crate::daemon) struct TransferSessions {
     /// The session with each peer.
     sessions: BTreeMap<Incarnation, SessionId>,
     /// Whether objects are in use. This is never reset.
     is_enabled: bool,
-    /// Whether [`Self::maintain_transfers`] has to run. While this is set, the node's timeout is due at once.
+    /// Whether [`Self::maintain_transfers`] has to run. While this is set, the `Daemon`'s timeout is due at once.
     is_due: bool,
 }
 
 impl TransferSessions {
     /// Enables transfer sessions, because this daemon or a peer handles objects.
-    pub(in crate::node) fn enable(&mut self) {
+    pub(in crate::daemon) fn enable(&mut self) {
         if !self.is_enabled {
             self.is_enabled = true;
             self.is_due = true;
         }
     }
 
-    /// Schedules [`Self::maintain_transfers`], because a session or peer stream may be missing or obsolete. The node
+    /// Schedules [`Self::maintain_transfers`], because a session or peer stream may be missing or obsolete. The `Daemon`
     /// calls this once a second, and when a gossip stream is accepted or answered. Does nothing until objects are in
     /// use.
-    pub(in crate::node) fn check_soon(&mut self) {
+    pub(in crate::daemon) fn check_soon(&mut self) {
         self.is_due = self.is_enabled;
     }
 
-    pub(in crate::node) fn is_due(&self) -> bool {
+    pub(in crate::daemon) fn is_due(&self) -> bool {
         self.is_due
     }
 
     /// Forgets a closed session, and schedules the check that replaces it. `id` need not be a transfer session.
-    pub(in crate::node) fn remove(&mut self, id: SessionId) {
+    pub(in crate::daemon) fn remove(&mut self, id: SessionId) {
         self.sessions.retain(|_, session| *session != id);
         self.check_soon();
     }
 
     /// The peer at the other end of a transfer session.
-    pub(in crate::node) fn daemon(&self, id: SessionId) -> Option<Incarnation> {
+    pub(in crate::daemon) fn daemon(&self, id: SessionId) -> Option<Incarnation> {
         self.sessions.iter().find(|(_, session)| **session == id).map(|(daemon, _)| *daemon)
     }
 
     /// Opens missing sessions and peer streams, and closes the transfer sessions whose gossip session is gone. A daemon
     /// that is shutting down asks for no new sessions. `token` is this daemon's token for peers, which it presents on
     /// each peer stream that it opens.
-    pub(in crate::node) fn maintain_transfers(&mut self, cx: &mut Context, token: &Bytes) {
+    pub(in crate::daemon) fn maintain_transfers(&mut self, cx: &mut Context, token: &Bytes) {
         if !self.is_due {
             return;
         }
@@ -121,15 +121,15 @@ impl TransferSessions {
         sessions.map(|(id, ..)| id).max_by_key(|id| tenants(*id))
     }
 
-    /// The name of the peer at the other end of a transfer session, for the node's report of its sessions.
-    pub(in crate::node) fn transfer_peer<'a>(&self, cx: &'a Context, id: SessionId) -> Option<&'a str> {
+    /// The name of the peer at the other end of a transfer session, for the `Daemon`'s report of its sessions.
+    pub(in crate::daemon) fn transfer_peer<'a>(&self, cx: &'a Context, id: SessionId) -> Option<&'a str> {
         let gossip = self.gossip_session(cx, id, self.daemon(id)?)?;
         Some(&cx.sessions.get(gossip)?.peer()?.name)
     }
 
     /// Makes `id` the transfer session with a peer. Returns false if that is not allowed, or if another session is
     /// kept. The dialer calls this when its HELLO is answered, and the acceptor for each peer stream.
-    pub(in crate::node) fn attach_transfers(&mut self, cx: &mut Context, id: SessionId, daemon: Incarnation) -> bool {
+    pub(in crate::daemon) fn attach_transfers(&mut self, cx: &mut Context, id: SessionId, daemon: Incarnation) -> bool {
         // Both ends must keep the same of two sessions. If each daemon dialed, the lower incarnation keeps the session
         // that it dialed. If one daemon dialed twice, the newer session is kept.
         let other = self.sessions.get(&daemon).copied().filter(|other| *other != id);
@@ -158,7 +158,7 @@ impl TransferSessions {
     }
 
     /// Accepts a peer's stream for a tenant. The first peer stream turns an accepted session into a transfer session.
-    pub(in crate::node) fn accept_peer_stream(
+    pub(in crate::daemon) fn accept_peer_stream(
         &mut self,
         cx: &mut Context,
         id: SessionId,

@@ -9,15 +9,15 @@ use bytes::Bytes;
 use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_protocol::status::{Reason, Rejection};
 
-use crate::node::model::events::SessionId;
-use crate::node::model::request::KEEPS_STREAM;
-use crate::node::state::context::Context;
-use crate::node::state::session_state::StreamKind;
+use crate::daemon::model::events::SessionId;
+use crate::daemon::model::request::KEEPS_STREAM;
+use crate::daemon::state::context::Context;
+use crate::daemon::state::session_state::StreamKind;
 
 /// Sends a publish stream's answers, up to the first message that is still unconfirmed.
 ///
 /// Call it whenever a message has been published or confirmed, since an answer may then be ready.
-pub(in crate::node) fn send_answers(cx: &mut Context, id: SessionId, corr_id: u64) {
+pub(in crate::daemon) fn send_answers(cx: &mut Context, id: SessionId, corr_id: u64) {
     let Some(stream) = cx.sessions.stream(id, corr_id) else { return };
     // This frame is never sent. It only supplies the header fields of the responses.
     let request = Frame::new(Flags::REQ, AppProto::PUBSUB, stream.tenant, corr_id, Bytes::new());
@@ -35,7 +35,7 @@ pub(in crate::node) fn send_answers(cx: &mut Context, id: SessionId, corr_id: u6
 }
 
 /// Rejects a message, after the answers to earlier messages. Closes the session if too many answers are queued.
-pub(in crate::node) fn reject_message(cx: &mut Context, id: SessionId, corr_id: u64, rejection: Rejection) {
+pub(in crate::daemon) fn reject_message(cx: &mut Context, id: SessionId, corr_id: u64, rejection: Rejection) {
     if let Some(StreamKind::Publish { publisher, .. }) = cx.sessions.stream_kind_mut(id, corr_id) {
         publisher.handle_rejected(rejection);
         // Rejections don't count as requests in flight, so no quota stops them from piling up behind an unconfirmed

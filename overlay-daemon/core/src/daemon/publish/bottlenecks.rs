@@ -7,13 +7,13 @@ use overlay_protocol::time::Millis;
 
 use super::uploads::{self, NO_PUBLISH_STREAM};
 use crate::admission::throttle::{self, Path, Sender, Throttle, Usages};
-use crate::node::model::events::SessionId;
-use crate::node::state::context::Context;
-use crate::node::state::publisher::Publisher;
-use crate::node::state::session_state::StreamKind;
+use crate::daemon::model::events::SessionId;
+use crate::daemon::state::context::Context;
+use crate::daemon::state::publisher::Publisher;
+use crate::daemon::state::session_state::StreamKind;
 
 /// Checks a message on the stream of `frame`. Returns the path with which to [`charge`] it, unless it is exempt.
-pub(in crate::node) fn check(
+pub(in crate::daemon) fn check(
     cx: &mut Context,
     throttle: &Throttle,
     id: SessionId,

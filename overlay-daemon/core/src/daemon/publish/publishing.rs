@@ -22,11 +22,11 @@ use super::answers;
 use super::bottlenecks;
 use super::uploads;
 use crate::admission::throttle::Throttle;
-use crate::node::model::events::{Arrival, SessionId};
-use crate::node::model::request::Request;
-use crate::node::state::context::Context;
-use crate::node::state::session_state::{Announcement, OpenUpload, StreamKind, Upload};
-use crate::node::streams::tables::Streams;
+use crate::daemon::model::events::{Arrival, SessionId};
+use crate::daemon::model::request::Request;
+use crate::daemon::state::context::Context;
+use crate::daemon::state::session_state::{Announcement, OpenUpload, StreamKind, Upload};
+use crate::daemon::streams::tables::Streams;
 use crate::routine::STOPPING;
 
 const NO_RECORD: Rejection =
@@ -48,7 +48,7 @@ struct Published {
 
 /// The messages that no peer has confirmed yet, each with the sessions that wait for the confirmation.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Publishing {
+pub(in crate::daemon) struct Publishing {
     unconfirmed: BTreeSet<(MessageId, SessionId)>,
     throttle: Throttle,
 }
@@ -56,7 +56,7 @@ pub(in crate::node) struct Publishing {
 impl Publishing {
     /// Pings the clients whose messages take longer than [`CONFIRM_MS`], since they would leave a silent daemon. Call it at
     /// each tick.
-    pub(in crate::node) fn ping_waiting_clients(&self, cx: &mut Context, now: Millis) {
+    pub(in crate::daemon) fn ping_waiting_clients(&self, cx: &mut Context, now: Millis) {
         for &(message, id) in &self.unconfirmed {
             if cx.gossip.unconfirmed_since(message).is_some_and(|since| now.since(since) >= CONFIRM_MS)
                 && let Some(state) = cx.sessions.open_mut(id)
@@ -68,8 +68,8 @@ impl Publishing {
     }
 
     /// Answers the streams that wait for a message. `confirmed` is false if no peer has confirmed it in time.
-    /// The node calls this when the gossip engine reports the end of a message's wait.
-    pub(in crate::node) fn handle_confirmation(
+    /// The `Daemon` calls this when the gossip engine reports the end of a message's wait.
+    pub(in crate::daemon) fn handle_confirmation(
         &mut self,
         cx: &mut Context,
         streams: &mut Streams,
@@ -104,7 +104,7 @@ impl Publishing {
     }
 
     /// Handles one frame of a publish stream. The caller sends the answers, or the returned rejection.
-    pub(in crate::node) fn accept_publish(
+    pub(in crate::daemon) fn accept_publish(
         &mut self,
         cx: &mut Context,
         id: SessionId,

@@ -13,12 +13,12 @@ use overlay_protocol::time::{Millis, Time};
 
 use super::answers;
 use crate::admission::request_kind::{RequestKind, Sequence};
-use crate::node::limits::admission;
-use crate::node::model::events::{Arrival, SessionId};
-use crate::node::model::request::{NO_PAYLOAD, Request};
-use crate::node::state::context::Context;
-use crate::node::state::publisher::Publisher;
-use crate::node::state::session_state::{Announcement, OpenUpload, StreamKind, Upload};
+use crate::daemon::limits::admission;
+use crate::daemon::model::events::{Arrival, SessionId};
+use crate::daemon::model::request::{NO_PAYLOAD, Request};
+use crate::daemon::state::context::Context;
+use crate::daemon::state::publisher::Publisher;
+use crate::daemon::state::session_state::{Announcement, OpenUpload, StreamKind, Upload};
 
 pub(super) const NO_PUBLISH_STREAM: Rejection = Rejection::new(Status::BadRequest, "not a publish stream");
 const TOO_LARGE: Rejection =
@@ -59,7 +59,7 @@ pub(super) fn begin_message(
 }
 
 /// The publisher of a stream. None if there is no such publish stream.
-pub(in crate::node) fn publisher(cx: &Context, id: SessionId, corr_id: u64) -> Option<&Publisher> {
+pub(in crate::daemon) fn publisher(cx: &Context, id: SessionId, corr_id: u64) -> Option<&Publisher> {
     match &cx.sessions.stream(id, corr_id)?.kind {
         StreamKind::Publish { publisher, .. } => Some(publisher),
         _ => None,
@@ -128,7 +128,7 @@ pub(super) fn replace_upload(cx: &mut Context, id: SessionId, corr_id: u64, uplo
 }
 
 /// Aborts a stream's open upload, because it is throttled or a chunk is corrupt or late. The caller sends the rejection.
-pub(in crate::node) fn reject_upload(cx: &mut Context, id: SessionId, corr_id: u64) {
+pub(in crate::daemon) fn reject_upload(cx: &mut Context, id: SessionId, corr_id: u64) {
     let Some(upload) = cx.sessions.get_mut(id).and_then(|state| state.upload_mut(corr_id)) else { return };
     if let Upload::Open(open) = upload {
         let hash = open.announcement.hash;
@@ -139,8 +139,8 @@ pub(in crate::node) fn reject_upload(cx: &mut Context, id: SessionId, corr_id: u
 
 /// Rejects uploads whose next chunk is overdue, because each holds memory and counts as a request in flight.
 ///
-/// The node calls this when it checks its timeouts.
-pub(in crate::node) fn reject_stalled_uploads(cx: &mut Context, now: Millis) {
+/// The `Daemon` calls this when it checks its timeouts.
+pub(in crate::daemon) fn reject_stalled_uploads(cx: &mut Context, now: Millis) {
     let mut stalled = Vec::new();
     // A session without requests in flight has no open upload, so its streams need no scan.
     for (id, state) in cx.sessions.iter().filter(|(_, state)| state.quota.inflight() > 0) {

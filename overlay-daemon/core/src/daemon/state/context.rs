@@ -1,4 +1,4 @@
-//! The state that all parts of the node share: the configuration, the sessions, and the gossip and value engines.
+//! The state that all parts of the `Daemon` share: the configuration, the sessions, and the gossip and value engines.
 //!
 //! The parts take it as the parameter `cx`, so that each can borrow it alongside its own state.
 
@@ -12,30 +12,30 @@ use overlay_protocol::time::Millis;
 
 use super::session_state::{SessionKind, SessionState, StreamKind};
 use super::sessions::SessionTable;
+use crate::daemon::model::events::SessionId;
 use crate::failure_domain::Proximity;
 use crate::gossip;
-use crate::node::model::events::SessionId;
+use crate::objects::Purpose;
 use crate::readiness::Shedding;
-use crate::transfer::Purpose;
 use crate::values;
 
 #[derive(Debug)]
-pub(in crate::node) struct Context {
-    pub(in crate::node) config: DaemonConfig,
-    pub(in crate::node) peers: PeerTable,
+pub(in crate::daemon) struct Context {
+    pub(in crate::daemon) config: DaemonConfig,
+    pub(in crate::daemon) peers: PeerTable,
     /// This daemon's own identity, as in its certificate.
-    pub(in crate::node) identity: SpiffeId,
+    pub(in crate::daemon) identity: SpiffeId,
     /// How this daemon introduces itself in HELLO.
-    pub(in crate::node) hello: DaemonHello,
-    pub(in crate::node) sessions: SessionTable,
-    pub(in crate::node) gossip: gossip::Engine,
-    pub(in crate::node) values: values::Engine,
-    pub(in crate::node) shedding: Shedding,
-    pub(in crate::node) is_draining: bool,
+    pub(in crate::daemon) hello: DaemonHello,
+    pub(in crate::daemon) sessions: SessionTable,
+    pub(in crate::daemon) gossip: gossip::Engine,
+    pub(in crate::daemon) values: values::Engine,
+    pub(in crate::daemon) shedding: Shedding,
+    pub(in crate::daemon) is_draining: bool,
 }
 
 impl Context {
-    pub(in crate::node) fn new(
+    pub(in crate::daemon) fn new(
         config: DaemonConfig,
         peers: &PeersConfig,
         identity: SpiffeId,
@@ -65,13 +65,13 @@ impl Context {
     }
 
     /// The configured peer at the other end of a session. Before HELLO, this is the peer that was dialed.
-    pub(in crate::node) fn peer_of(&self, id: SessionId) -> Option<PeerIndex> {
+    pub(in crate::daemon) fn peer_of(&self, id: SessionId) -> Option<PeerIndex> {
         let state = self.sessions.get(id)?;
         state.peer().map_or(state.dialed, |peer| peer.index)
     }
 
     /// Whether a session has a gossip stream in each direction, of the same tenant.
-    pub(in crate::node) fn is_exchanging(&self, id: SessionId, state: &SessionState) -> bool {
+    pub(in crate::daemon) fn is_exchanging(&self, id: SessionId, state: &SessionState) -> bool {
         let Some(peer) = state.peer() else { return false };
         if self.sessions.is_closing(id) {
             return false;
@@ -81,13 +81,13 @@ impl Context {
     }
 
     /// Whether messages can be exchanged with a configured peer.
-    pub(in crate::node) fn is_peer_ready(&self, peer: PeerIndex) -> bool {
+    pub(in crate::daemon) fn is_peer_ready(&self, peer: PeerIndex) -> bool {
         self.sessions.peers().any(|(id, state, other)| other.index == Some(peer) && self.is_exchanging(id, state))
     }
 
     /// The configured peers without a session. The daemon reserves a session for each, so that others can't lock them
     /// out.
-    pub(in crate::node) fn missing_peers(&self) -> BTreeSet<PeerIndex> {
+    pub(in crate::daemon) fn missing_peers(&self) -> BTreeSet<PeerIndex> {
         let mut missing: BTreeSet<PeerIndex> = self.peers.iter().map(|(index, _)| index).collect();
         for connected in self.sessions.peers().filter_map(|(_, _, peer)| peer.index) {
             missing.remove(&connected);
@@ -100,7 +100,7 @@ impl Context {
     ///
     /// Each peer may have two sessions besides its transfer session, because it may redial before its old session is
     /// closed.
-    pub(in crate::node) fn expects_peer(&self, identity: &SpiffeId) -> bool {
+    pub(in crate::daemon) fn expects_peer(&self, identity: &SpiffeId) -> bool {
         // Several peers may be configured with the same identity. A configured identity also *covers* those whose path
         // continues it.
         let max_sessions = 2 * self.peers.iter().filter(|(_, peer)| peer.identity.covers(identity)).count();
@@ -116,19 +116,19 @@ impl Context {
 
     /// Whether a configured peer has a session that is not closing. Unlike `is_peer_ready`, this needs no gossip
     /// stream.
-    pub(in crate::node) fn is_peer_connected(&self, index: PeerIndex) -> bool {
+    pub(in crate::daemon) fn is_peer_connected(&self, index: PeerIndex) -> bool {
         self.sessions.peers().any(|(id, _, peer)| peer.index == Some(index) && !self.sessions.is_closing(id))
     }
 
     /// Whether a peer has an inbound gossip stream for the tenant, which proves that its token covers the tenant.
     ///
     /// This stands in for a token where the peer presents none for the tenant: on the transfer session.
-    pub(in crate::node) fn accepts_gossip(&self, id: SessionId, tenant: TenantId) -> bool {
+    pub(in crate::daemon) fn accepts_gossip(&self, id: SessionId, tenant: TenantId) -> bool {
         self.sessions.get(id).is_some_and(|state| state.has_inbound_gossip(tenant))
     }
 
     /// Describes the peer stream to `daemon` for the object engine.
-    pub(in crate::node) fn peer_stream_to(&self, daemon: Incarnation) -> Purpose {
+    pub(in crate::daemon) fn peer_stream_to(&self, daemon: Incarnation) -> Purpose {
         let session = self.sessions.peers().map(|(.., peer)| peer).find(|peer| peer.incarnation == daemon);
         let proximity = session.map_or(Proximity::Apart, |peer| peer.proximity);
         Purpose::PeerStream { daemon, proximity }

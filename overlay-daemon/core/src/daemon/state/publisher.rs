@@ -15,7 +15,7 @@ use overlay_protocol::status::{Rejection, Status};
 
 use crate::admission::request_kind::Sequence;
 use crate::admission::throttle::Usages;
-use crate::node::model::request::Request;
+use crate::daemon::model::request::Request;
 use crate::routine::OUT_OF_TURN;
 
 /// The limit on a stream's queued answers. The limit on a client's requests in flight may be lower.
@@ -50,18 +50,18 @@ impl Answer {
 
 /// A publisher on one topic. Its messages have the numbers 1, 2, 3 and so on, and are answered in that order.
 #[derive(Debug)]
-pub(in crate::node) struct Publisher {
+pub(in crate::daemon) struct Publisher {
     id: PublisherId,
     last: LastMessage,
     next_offer: Sequence,
     has_published: bool,
     answers: VecDeque<Answer>,
-    pub(in crate::node) usage: Usages,
+    pub(in crate::daemon) usage: Usages,
 }
 
 impl Publisher {
     /// Creates a publisher. `after` is its last message on an earlier stream, if it resumes.
-    pub(in crate::node) fn new(id: PublisherId, after: Option<LastMessage>) -> Self {
+    pub(in crate::daemon) fn new(id: PublisherId, after: Option<LastMessage>) -> Self {
         let none = LastMessage { number: 0, id: MessageId::NONE };
         Self {
             id,
@@ -73,26 +73,26 @@ impl Publisher {
         }
     }
 
-    pub(in crate::node) fn unanswered(&self) -> usize {
+    pub(in crate::daemon) fn unanswered(&self) -> usize {
         self.answers.len()
     }
 
-    pub(in crate::node) fn id(&self) -> PublisherId {
+    pub(in crate::daemon) fn id(&self) -> PublisherId {
         self.id
     }
 
     /// The last message that was published. The next message names it as its predecessor, which keeps them in order.
-    pub(in crate::node) fn last(&self) -> LastMessage {
+    pub(in crate::daemon) fn last(&self) -> LastMessage {
         self.last
     }
 
     /// Whether a message was published on this stream.
-    pub(in crate::node) fn has_published(&self) -> bool {
+    pub(in crate::daemon) fn has_published(&self) -> bool {
         self.has_published
     }
 
     /// Notes that the client offers a message, whether or not that will be admitted.
-    pub(in crate::node) fn handle_offered(&mut self) -> Sequence {
+    pub(in crate::daemon) fn handle_offered(&mut self) -> Sequence {
         std::mem::replace(&mut self.next_offer, Sequence::Later)
     }
 
@@ -100,7 +100,7 @@ impl Publisher {
     ///
     /// # Errors
     /// 503 if a number was skipped, as after a rejected message. 400 if the number was used before.
-    pub(in crate::node) fn next_number(&self, number: u64) -> Result<u64, Rejection> {
+    pub(in crate::daemon) fn next_number(&self, number: u64) -> Result<u64, Rejection> {
         match self.last.number.checked_add(1) {
             Some(next) if number == next || number == 0 => Ok(next),
             Some(next) if number > next => Err(OUT_OF_TURN),
@@ -110,7 +110,7 @@ impl Publisher {
 
     /// Queues the answer to a published message. If there is a `waiting` request, the answer is held until a peer
     /// confirms the message. The caller passes None if the gossip engine already counts the message as confirmed.
-    pub(in crate::node) fn handle_published(&mut self, message: LastMessage, waiting: Option<Request>) {
+    pub(in crate::daemon) fn handle_published(&mut self, message: LastMessage, waiting: Option<Request>) {
         self.last = message;
         self.has_published = true;
         self.answers.push_back(match waiting {
@@ -120,25 +120,25 @@ impl Publisher {
     }
 
     /// Queues a rejection. The caller checks [`Self::has_too_many_answers`] afterwards.
-    pub(in crate::node) fn handle_rejected(&mut self, rejection: Rejection) {
+    pub(in crate::daemon) fn handle_rejected(&mut self, rejection: Rejection) {
         self.answers.push_back(Answer::Rejected(rejection));
     }
 
     /// Whether the queue has overflowed. The caller then closes the session. Rejections can pile up behind an
     /// unconfirmed message, since they don't count as requests in flight.
-    pub(in crate::node) fn has_too_many_answers(&self) -> bool {
+    pub(in crate::daemon) fn has_too_many_answers(&self) -> bool {
         self.answers.len() > MAX_ANSWERS
     }
 
     /// Accepts a message that a peer has confirmed. Returns its request, which the caller ends.
-    pub(in crate::node) fn handle_confirmed(&mut self, id: MessageId) -> Option<Request> {
+    pub(in crate::daemon) fn handle_confirmed(&mut self, id: MessageId) -> Option<Request> {
         self.answers.iter_mut().find(|answer| answer.awaits(id))?.accept()
     }
 
     /// Accepts all messages that no peer has confirmed yet. Returns their requests.
     ///
     /// Call it only when the stream closes: its requests must end then, and the answers are never sent.
-    pub(in crate::node) fn accept_unconfirmed(&mut self) -> Vec<Request> {
+    pub(in crate::daemon) fn accept_unconfirmed(&mut self) -> Vec<Request> {
         let mut requests = Vec::new();
         for answer in &mut self.answers {
             requests.extend(answer.accept());
@@ -147,12 +147,12 @@ impl Publisher {
     }
 
     /// Whether the answer to a message waits for a peer.
-    pub(in crate::node) fn awaits(&self, id: MessageId) -> bool {
+    pub(in crate::daemon) fn awaits(&self, id: MessageId) -> bool {
         self.answers.iter().any(|answer| answer.awaits(id))
     }
 
     /// Takes the oldest answer, unless its message is still unconfirmed.
-    pub(in crate::node) fn poll_answer(&mut self) -> Option<Result<MessageId, Rejection>> {
+    pub(in crate::daemon) fn poll_answer(&mut self) -> Option<Result<MessageId, Rejection>> {
         release_spare_slots(&mut self.answers);
         match self.answers.pop_front()? {
             Answer::Accepted(id) => Some(Ok(id)),

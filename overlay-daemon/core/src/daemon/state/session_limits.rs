@@ -18,7 +18,7 @@ const RECORDS_PER_SECOND: u32 = 1_000;
 const IDS_PER_RECORD: usize = 64;
 
 #[derive(Debug)]
-pub(in crate::node) struct SessionLimits {
+pub(in crate::daemon) struct SessionLimits {
     flood: FloodGuard,
     /// Useless frames since the last [`Self::check_flood`].
     useless: u32,
@@ -27,11 +27,11 @@ pub(in crate::node) struct SessionLimits {
     /// Counts the peer's rejections in a row, and computes the delay after each.
     backoff: Backoff,
     /// What the session has recently published, unless it belongs to an application.
-    pub(in crate::node) usage: Usages,
+    pub(in crate::daemon) usage: Usages,
 }
 
 impl SessionLimits {
-    pub(in crate::node) fn new(now: Millis) -> Self {
+    pub(in crate::daemon) fn new(now: Millis) -> Self {
         Self {
             flood: FloodGuard::new(now),
             useless: 0,
@@ -46,14 +46,14 @@ impl SessionLimits {
     ///
     /// The peer may send twice that, plus `RECORDS_PER_SECOND`. Two seconds' worth may come at once, because the
     /// network can hold back an honest peer's frames and then deliver them together.
-    pub(in crate::node) fn limit_gossip(&mut self, burst: u32, now: Millis) {
+    pub(in crate::daemon) fn limit_gossip(&mut self, burst: u32, now: Millis) {
         let rate = burst.saturating_mul(2).saturating_add(RECORDS_PER_SECOND);
         self.gossip = Some(TokenBucket::new(rate, rate.saturating_mul(2), now));
     }
 
     /// Charges a gossip record to the rate limit, and returns whether there were enough tokens. `record` is None for a
     /// record about values. On false, the caller still handles the record, but pauses reading from the peer.
-    pub(in crate::node) fn admit_gossip(&mut self, record: Option<&Record>, now: Millis) -> bool {
+    pub(in crate::daemon) fn admit_gossip(&mut self, record: Option<&Record>, now: Millis) -> bool {
         let cost = match record {
             Some(Record::Want(ranges)) => 1 + ranges.len() / IDS_PER_RECORD,
             Some(Record::Table(table)) => 1 + table.items.len() / IDS_PER_RECORD,
@@ -71,13 +71,13 @@ impl SessionLimits {
     }
 
     /// Records useless frames. They are charged at the next `check_flood`.
-    pub(in crate::node) fn count_useless(&mut self, frames: u32) {
+    pub(in crate::daemon) fn count_useless(&mut self, frames: u32) {
         self.useless = self.useless.saturating_add(frames);
     }
 
     /// Charges the useless frames since the last call, and returns what to do with the session: continue, pause
     /// reading, or close it.
-    pub(in crate::node) fn check_flood(&mut self, now: Millis) -> FloodVerdict {
+    pub(in crate::daemon) fn check_flood(&mut self, now: Millis) -> FloodVerdict {
         match std::mem::take(&mut self.useless) {
             0 => FloodVerdict::Continue,
             useless => self.flood.count(useless, now),
@@ -85,7 +85,7 @@ impl SessionLimits {
     }
 
     /// Resets the backoff, because the peer has accepted a stream.
-    pub(in crate::node) fn handle_success(&mut self) {
+    pub(in crate::daemon) fn handle_success(&mut self) {
         self.backoff.reset();
     }
 
@@ -93,7 +93,7 @@ impl SessionLimits {
     /// `state` is the session's state before this rejection.
     ///
     /// Returns None after too many rejections in a row. The caller then closes the session.
-    pub(in crate::node) fn handle_rejection(
+    pub(in crate::daemon) fn handle_rejection(
         &mut self,
         state: State,
         asked_ms: u64,

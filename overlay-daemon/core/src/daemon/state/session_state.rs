@@ -25,44 +25,44 @@ use super::session_limits::SessionLimits;
 use crate::admission::shares::ShareIndex;
 use crate::admission::volume::SessionVolume;
 use crate::admission::{Quota, Scope};
+use crate::daemon::model::events::NewSession;
+use crate::daemon::model::request::Request;
 use crate::failure_domain::Proximity;
 use crate::gossip::{Cursor, LinkId};
 use crate::memory::{STREAM_BYTES, TOPIC_BYTES};
-use crate::node::model::events::NewSession;
-use crate::node::model::request::Request;
 
 /// One session. Its outbox and memory accounting are in [`super::sessions::SessionTable`].
 #[derive(Debug)]
-pub(in crate::node) struct SessionState {
+pub(in crate::daemon) struct SessionState {
     /// The protocol's state machine, with the open streams.
-    pub(in crate::node) protocol: Session<StreamKind>,
-    pub(in crate::node) principal: Principal,
-    pub(in crate::node) address: Option<SocketAddr>,
-    pub(in crate::node) published: SessionVolume,
+    pub(in crate::daemon) protocol: Session<StreamKind>,
+    pub(in crate::daemon) principal: Principal,
+    pub(in crate::daemon) address: Option<SocketAddr>,
+    pub(in crate::daemon) published: SessionVolume,
     /// The configured peer that this daemon dialed for gossip. None for an accepted session, and for one that was
     /// dialed for objects. `kind` stays `Client` until the peer has answered HELLO.
-    pub(in crate::node) dialed: Option<PeerIndex>,
+    pub(in crate::daemon) dialed: Option<PeerIndex>,
     /// None for the Unix socket.
-    pub(in crate::node) transport: Option<Transport>,
+    pub(in crate::daemon) transport: Option<Transport>,
     /// The key exchange's name in reports.
-    pub(in crate::node) key_exchange: &'static str,
-    pub(in crate::node) kind: SessionKind,
+    pub(in crate::daemon) key_exchange: &'static str,
+    pub(in crate::daemon) kind: SessionKind,
     /// The HELLO of a daemon that isn't a configured peer. It is kept because a later peers file may list that daemon.
-    pub(in crate::node) unknown_daemon: Option<DaemonHello>,
-    pub(in crate::node) version: ClientVersion,
+    pub(in crate::daemon) unknown_daemon: Option<DaemonHello>,
+    pub(in crate::daemon) version: ClientVersion,
     /// Requests per second and in flight.
-    pub(in crate::node) quota: Quota,
+    pub(in crate::daemon) quota: Quota,
     pub(super) share: ShareIndex,
-    pub(in crate::node) limits: SessionLimits,
+    pub(in crate::daemon) limits: SessionLimits,
     /// Set if the session was not admitted. It stays open only until its HELLO is answered with this rejection.
-    pub(in crate::node) rejection: Option<Rejection>,
+    pub(in crate::daemon) rejection: Option<Rejection>,
     /// During the drain, the `corr_id`s of the subscriptions that end as soon as they have caught up.
-    pub(in crate::node) draining_subscriptions: Vec<u64>,
+    pub(in crate::daemon) draining_subscriptions: Vec<u64>,
 }
 
 /// The role of a session's other end.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::node) enum SessionKind {
+pub(in crate::daemon) enum SessionKind {
     /// Not a daemon, or not known yet.
     Client,
     /// A configured peer.
@@ -73,29 +73,29 @@ pub(in crate::node) enum SessionKind {
 
 /// The additional state of a session with a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::node) struct PeerSession {
-    pub(in crate::node) identity: SpiffeId,
-    pub(in crate::node) incarnation: Incarnation,
-    pub(in crate::node) name: String,
+pub(in crate::daemon) struct PeerSession {
+    pub(in crate::daemon) identity: SpiffeId,
+    pub(in crate::daemon) incarnation: Incarnation,
+    pub(in crate::daemon) name: String,
     /// The peer's entry in the peers file. None after that entry was removed or replaced.
-    pub(in crate::node) index: Option<PeerIndex>,
+    pub(in crate::daemon) index: Option<PeerIndex>,
     /// The gossip engine's id for this session.
-    pub(in crate::node) link: LinkId,
+    pub(in crate::daemon) link: LinkId,
     /// Whether the peer shares this daemon's Kubernetes node or zone.
-    pub(in crate::node) proximity: Proximity,
+    pub(in crate::daemon) proximity: Proximity,
     /// For each tenant, the `corr_id` of the outbound gossip stream that is in use. During a renewal, that is the new
     /// stream.
-    pub(in crate::node) streams: BTreeMap<TenantId, u64>,
+    pub(in crate::daemon) streams: BTreeMap<TenantId, u64>,
     /// When to retry a renewal that the peer has rejected.
-    pub(in crate::node) renew_at: Option<Millis>,
+    pub(in crate::daemon) renew_at: Option<Millis>,
     /// The gossip frames that were handed to the writer, and those that have arrived.
-    pub(in crate::node) sent_bytes: u64,
-    pub(in crate::node) received_bytes: u64,
+    pub(in crate::daemon) sent_bytes: u64,
+    pub(in crate::daemon) received_bytes: u64,
 }
 
 /// The purpose of a stream, with the state for that purpose.
 #[derive(Debug)]
-pub(in crate::node) enum StreamKind {
+pub(in crate::daemon) enum StreamKind {
     /// A client's messages on one topic.
     Publish {
         topic: Topic,
@@ -107,7 +107,7 @@ pub(in crate::node) enum StreamKind {
     },
     /// A subscription. The cursor tracks how far it has read the daemon's log of messages.
     Subscribe(Cursor),
-    /// A stream for objects. Its state is in [`crate::transfer`].
+    /// A stream for objects. Its state is in [`crate::objects`].
     Objects,
     /// A stream for the key-value store. Its state is in [`crate::values`], and these fields only serve to estimate its
     /// memory.
@@ -133,7 +133,7 @@ pub(in crate::node) enum StreamKind {
 impl StreamKind {
     /// Bytes that a stream takes, here and in the table of subscriptions. They count against the daemon's memory
     /// budget.
-    pub(in crate::node) fn memory(&self) -> u64 {
+    pub(in crate::daemon) fn memory(&self) -> u64 {
         let topic_bytes = |text: &str| TOPIC_BYTES + 2 * text.len() as u64;
         let extra_bytes = match self {
             Self::Subscribe(cursor) => {
@@ -152,19 +152,19 @@ impl StreamKind {
 
 /// The metadata of a message, which a publisher sends ahead of the payload.
 #[derive(Clone, Debug)]
-pub(in crate::node) struct Announcement {
+pub(in crate::daemon) struct Announcement {
     /// Bit flags. The lowest bit is the flag APP_E2E: the publisher has encrypted the payload end to end.
-    pub(in crate::node) attributes: u8,
+    pub(in crate::daemon) attributes: u8,
     /// The message's position in its publisher's sequence. 0 stands for the next number.
-    pub(in crate::node) number: u64,
-    pub(in crate::node) headers: Bytes,
-    pub(in crate::node) size: u32,
-    pub(in crate::node) hash: Digest,
+    pub(in crate::daemon) number: u64,
+    pub(in crate::daemon) headers: Bytes,
+    pub(in crate::daemon) size: u32,
+    pub(in crate::daemon) hash: Digest,
 }
 
 /// A large message that a publisher sends in chunks, after its `Announcement`. A stream has one upload at a time.
 #[derive(Debug)]
-pub(in crate::node) enum Upload {
+pub(in crate::daemon) enum Upload {
     None,
     Open(OpenUpload),
     /// The message with this hash was rejected, and its remaining chunks are dropped.
@@ -175,54 +175,54 @@ pub(in crate::node) enum Upload {
 
 /// An admitted upload, with the chunks that have arrived so far.
 #[derive(Debug)]
-pub(in crate::node) struct OpenUpload {
+pub(in crate::daemon) struct OpenUpload {
     /// The admitted request, which counts as in flight until the upload ends.
-    pub(in crate::node) request: Request,
-    pub(in crate::node) announcement: Announcement,
+    pub(in crate::daemon) request: Request,
+    pub(in crate::daemon) announcement: Announcement,
     /// When the upload began, or its latest chunk arrived. An upload without progress times out.
-    pub(in crate::node) progress_at: Millis,
+    pub(in crate::daemon) progress_at: Millis,
     /// A copy of the chunks. Each chunk itself would pin a whole read buffer, which the budget does not count.
     payload: Vec<u8>,
     hasher: Box<blake3::Hasher>,
 }
 
 impl OpenUpload {
-    pub(in crate::node) fn new(request: Request, announcement: Announcement, now: Millis) -> Self {
+    pub(in crate::daemon) fn new(request: Request, announcement: Announcement, now: Millis) -> Self {
         let payload = Vec::with_capacity(announcement.size as usize);
         Self { request, announcement, progress_at: now, payload, hasher: Box::default() }
     }
 
-    pub(in crate::node) fn received_bytes(&self) -> usize {
+    pub(in crate::daemon) fn received_bytes(&self) -> usize {
         self.payload.len()
     }
 
     /// Whether a chunk belongs to this message, and has the expected index and length.
-    pub(in crate::node) fn is_next_chunk(&self, chunk: &Chunk) -> bool {
+    pub(in crate::daemon) fn is_next_chunk(&self, chunk: &Chunk) -> bool {
         let missing_bytes = self.announcement.size as usize - self.received_bytes();
         chunk.hash == self.announcement.hash
             && chunk.index as usize == self.received_bytes() / CHUNK_BYTES
             && chunk.bytes.len() == missing_bytes.min(CHUNK_BYTES)
     }
 
-    pub(in crate::node) fn push_chunk(&mut self, bytes: &[u8], now: Millis) {
+    pub(in crate::daemon) fn push_chunk(&mut self, bytes: &[u8], now: Millis) {
         self.hasher.update(bytes);
         self.payload.extend_from_slice(bytes);
         self.progress_at = now;
     }
 
-    pub(in crate::node) fn is_complete(&self) -> bool {
+    pub(in crate::daemon) fn is_complete(&self) -> bool {
         self.received_bytes() >= self.announcement.size as usize
     }
 
     /// Returns None if the chunks don't have the announced hash.
-    pub(in crate::node) fn take_verified_payload(&mut self) -> Option<Bytes> {
+    pub(in crate::daemon) fn take_verified_payload(&mut self) -> Option<Bytes> {
         let payload = std::mem::take(&mut self.payload);
         (self.hasher.finalize() == self.announcement.hash).then(|| payload.into())
     }
 }
 
 impl SessionState {
-    pub(in crate::node) fn new(
+    pub(in crate::daemon) fn new(
         protocol: Session<StreamKind>,
         new: NewSession,
         config: &DaemonConfig,
@@ -253,7 +253,7 @@ impl SessionState {
     }
 
     /// Whether the other end was neither dialed nor recognized as a peer.
-    pub(in crate::node) fn is_client(&self) -> bool {
+    pub(in crate::daemon) fn is_client(&self) -> bool {
         self.dialed.is_none() && self.kind == SessionKind::Client
     }
 
@@ -261,21 +261,21 @@ impl SessionState {
     ///
     /// The idle timeout of such a session does not count as a rejection. An open publish stream awaits nothing unless a
     /// message is in flight.
-    pub(in crate::node) fn is_unused_client(&self) -> bool {
+    pub(in crate::daemon) fn is_unused_client(&self) -> bool {
         let is_established = self.protocol.state() == State::Active;
         let only_publishes =
             self.protocol.streams().all(|(_, stream)| matches!(stream.kind, StreamKind::Publish { .. }));
         self.is_client() && is_established && only_publishes && self.quota.inflight() == 0
     }
 
-    pub(in crate::node) fn peer(&self) -> Option<&PeerSession> {
+    pub(in crate::daemon) fn peer(&self) -> Option<&PeerSession> {
         match &self.kind {
             SessionKind::Peer(peer) => Some(peer),
             SessionKind::Client | SessionKind::Transfers => None,
         }
     }
 
-    pub(in crate::node) fn peer_mut(&mut self) -> Option<&mut PeerSession> {
+    pub(in crate::daemon) fn peer_mut(&mut self) -> Option<&mut PeerSession> {
         match &mut self.kind {
             SessionKind::Peer(peer) => Some(peer),
             SessionKind::Client | SessionKind::Transfers => None,
@@ -289,7 +289,7 @@ impl SessionState {
     }
 
     /// The `corr_id` and cursor of each subscription.
-    pub(in crate::node) fn cursors(&mut self) -> impl Iterator<Item = (u64, &mut Cursor)> {
+    pub(in crate::daemon) fn cursors(&mut self) -> impl Iterator<Item = (u64, &mut Cursor)> {
         self.protocol.streams_mut().filter_map(|(corr_id, stream)| match &mut stream.kind {
             StreamKind::Subscribe(cursor) => Some((corr_id, cursor)),
             _ => None,
@@ -297,7 +297,7 @@ impl SessionState {
     }
 
     /// The upload of a publish stream. None for other streams.
-    pub(in crate::node) fn upload_mut(&mut self, corr_id: u64) -> Option<&mut Upload> {
+    pub(in crate::daemon) fn upload_mut(&mut self, corr_id: u64) -> Option<&mut Upload> {
         match &mut self.protocol.stream_mut(corr_id)?.kind {
             StreamKind::Publish { upload, .. } => Some(upload),
             _ => None,

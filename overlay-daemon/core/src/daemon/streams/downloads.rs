@@ -23,9 +23,9 @@ use std::ops::Range;
 use overlay_protocol::object::{ObjectName, ObjectRecord, PIECE_BYTES, WINDOW_PIECES};
 use overlay_protocol::status::{Rejection, Status};
 
-use crate::node::model::events::SessionId;
-use crate::node::state::context::Context;
-use crate::transfer::{Event, StreamId, to_ranges};
+use crate::daemon::model::events::SessionId;
+use crate::daemon::state::context::Context;
+use crate::objects::{Event, StreamId, to_ranges};
 
 /// The rejection for a client that asks for more than its window. This bounds `Download::wanted`.
 const BEYOND_WINDOW: Rejection = Rejection::new(Status::BadRequest, "a reader may wait for at most 16 pieces");
@@ -95,28 +95,32 @@ impl Allowance {
 
 /// The open streams that read an object. The engine bounds their number.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Downloads {
+pub(in crate::daemon) struct Downloads {
     streams: BTreeMap<StreamId, Download>,
     /// Counts the calls of [`Self::poll_reads`] in which a reader was waiting.
     round: u64,
 }
 
 impl Downloads {
-    pub(in crate::node) fn open(&mut self, stream: StreamId, name: ObjectName) {
+    pub(in crate::daemon) fn open(&mut self, stream: StreamId, name: ObjectName) {
         self.streams.insert(stream, Download { name, wanted: VecDeque::new(), requested: 0, served_in: 0 });
     }
 
-    pub(in crate::node) fn close(&mut self, stream: StreamId) {
+    pub(in crate::daemon) fn close(&mut self, stream: StreamId) {
         self.streams.remove(&stream);
     }
 
     /// The object that a stream reads, if it is a download.
-    pub(in crate::node) fn object_of(&self, stream: StreamId) -> Option<ObjectName> {
+    pub(in crate::daemon) fn object_of(&self, stream: StreamId) -> Option<ObjectName> {
         Some(self.streams.get(&stream)?.name)
     }
 
     /// Queues the pieces that a client asks for. The caller has checked with `object_of` that the stream is a download.
-    pub(in crate::node) fn handle_read(&mut self, stream: StreamId, ranges: Vec<Range<u32>>) -> Result<(), Rejection> {
+    pub(in crate::daemon) fn handle_read(
+        &mut self,
+        stream: StreamId,
+        ranges: Vec<Range<u32>>,
+    ) -> Result<(), Rejection> {
         let Some(download) = self.streams.get_mut(&stream) else { return Ok(()) };
         for index in ranges.into_iter().flatten() {
             if download.wanted.len() >= WINDOW_PIECES as usize {
@@ -128,7 +132,7 @@ impl Downloads {
     }
 
     /// Notes that the engine has sent a record. On a download, every record after the initial offer is a piece.
-    pub(in crate::node) fn handle_sent(&mut self, stream: StreamId) {
+    pub(in crate::daemon) fn handle_sent(&mut self, stream: StreamId) {
         if let Some(download) = self.streams.get_mut(&stream) {
             // The offer comes while `requested` is still 0.
             download.requested = download.requested.saturating_sub(1);
@@ -167,7 +171,7 @@ impl Downloads {
     }
 
     /// Grants the available memory to waiting readers, and returns their requests for the engine.
-    pub(in crate::node) fn poll_reads(&mut self, cx: &Context) -> Vec<Event> {
+    pub(in crate::daemon) fn poll_reads(&mut self, cx: &Context) -> Vec<Event> {
         if self.streams.values().all(|download| download.wanted.is_empty()) {
             return Vec::new();
         }

@@ -20,10 +20,10 @@ use overlay_protocol::status::Reason;
 use overlay_protocol::time::{Deadline, Millis};
 
 use super::topic_table::TopicTable;
+use crate::daemon::model::events::SessionId;
+use crate::daemon::state::context::Context;
+use crate::daemon::state::session_state::StreamKind;
 use crate::gossip::{Cursor, Delivery, Step};
-use crate::node::model::events::SessionId;
-use crate::node::state::context::Context;
-use crate::node::state::session_state::StreamKind;
 
 /// The maximum number of log entries that one call of [`Subscriptions::catch_up`] examines.
 const MAX_LOOKUPS: u32 = 256;
@@ -45,7 +45,7 @@ enum Wakeup {
 
 /// The reason for [`Subscriptions::review_subscriptions`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) enum ReviewTrigger {
+pub(in crate::daemon) enum ReviewTrigger {
     /// A second has passed.
     Tick,
     /// [`crate::gossip::Engine::poll_news`] has asked for a review, because the daemon's knowledge of which messages
@@ -55,9 +55,9 @@ pub(in crate::node) enum ReviewTrigger {
 
 /// The subscribers of each topic, and the sessions that have to catch up.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Subscriptions {
+pub(in crate::daemon) struct Subscriptions {
     /// The subscribers of each tenant and topic. A subscriber is a session's id with the `corr_id` of its stream.
-    pub(in crate::node) topics: TopicTable,
+    pub(in crate::daemon) topics: TopicTable,
     /// The sessions that are behind, in the wide sense of the module's header, and what resumes each.
     behind: BTreeMap<SessionId, Wakeup>,
     /// When to resume the sessions with [`Wakeup::Timer`].
@@ -68,7 +68,7 @@ pub(in crate::node) struct Subscriptions {
 
 impl Subscriptions {
     /// Forgets that a session is behind, because it has closed or caught up. `Streams` removes its `topics`.
-    pub(in crate::node) fn remove_session(&mut self, id: SessionId) {
+    pub(in crate::daemon) fn remove_session(&mut self, id: SessionId) {
         self.behind.remove(&id);
     }
 
@@ -76,23 +76,23 @@ impl Subscriptions {
         self.behind.contains_key(&id)
     }
 
-    pub(in crate::node) fn behind(&self) -> impl Iterator<Item = SessionId> {
+    pub(in crate::daemon) fn behind(&self) -> impl Iterator<Item = SessionId> {
         self.behind.keys().copied()
     }
 
     /// Marks a session as behind, and schedules it to catch up at once.
-    pub(in crate::node) fn add_behind(&mut self, id: SessionId, now: Millis) {
+    pub(in crate::daemon) fn add_behind(&mut self, id: SessionId, now: Millis) {
         self.behind.insert(id, Wakeup::Timer);
         self.timer.by(now);
     }
 
     /// When [`Self::resume_subscriptions`] has something to do.
-    pub(in crate::node) fn poll_timeout(&self) -> Option<Millis> {
+    pub(in crate::daemon) fn poll_timeout(&self) -> Option<Millis> {
         self.timer.get()
     }
 
     /// Queues a new entry of the log for every subscriber of its topic.
-    pub(in crate::node) fn deliver(&mut self, cx: &mut Context, delivery: &Delivery) {
+    pub(in crate::daemon) fn deliver(&mut self, cx: &mut Context, delivery: &Delivery) {
         let entry = &delivery.entry;
         let topics = &self.topics;
         let log_end = cx.gossip.log_end();
@@ -112,7 +112,7 @@ impl Subscriptions {
     }
 
     /// Fills the outbox of a session that is behind from the log, and schedules the next attempt if more is left.
-    pub(in crate::node) fn catch_up(&mut self, cx: &mut Context, id: SessionId, now: Millis) {
+    pub(in crate::daemon) fn catch_up(&mut self, cx: &mut Context, id: SessionId, now: Millis) {
         if !self.is_behind(id) {
             return;
         }
@@ -120,7 +120,7 @@ impl Subscriptions {
         let streams: Vec<u64> =
             state.cursors().filter(|(_, cursor)| cursor.needs_reading()).map(|(corr_id, _)| corr_id).collect();
 
-        // The subscriptions share a budget of lookups, so that one session can't block the node for long.
+        // The subscriptions share a budget of lookups, so that one session can't block the `Daemon` for long.
         let mut lookups = MAX_LOOKUPS;
         let mut pause_ms = None;
         for corr_id in streams {
@@ -160,7 +160,7 @@ impl Subscriptions {
 
     /// Asks each subscription of a session to send its position to the client, in an event called a *progress*. Called
     /// when the client pings.
-    pub(in crate::node) fn tell_progress(&mut self, cx: &mut Context, id: SessionId, now: Millis) {
+    pub(in crate::daemon) fn tell_progress(&mut self, cx: &mut Context, id: SessionId, now: Millis) {
         let Some(state) = cx.sessions.get_mut(id) else { return };
         for (_, cursor) in state.cursors() {
             cursor.request_progress();
@@ -172,7 +172,7 @@ impl Subscriptions {
 
     /// Lets the gossip engine check which subscribers must be told their position again, for example because the daemon
     /// has stopped being current. Schedules the sessions that now have something to receive.
-    pub(in crate::node) fn review_subscriptions(&mut self, cx: &mut Context, trigger: ReviewTrigger, now: Millis) {
+    pub(in crate::daemon) fn review_subscriptions(&mut self, cx: &mut Context, trigger: ReviewTrigger, now: Millis) {
         let has_news = trigger == ReviewTrigger::GossipNews;
         for (id, state) in cx.sessions.iter_mut() {
             for (_, cursor) in state.cursors() {
@@ -188,7 +188,7 @@ impl Subscriptions {
     ///
     /// Returns those sessions, because two things may have waited for them to catch up, which the caller must now try
     /// again: the answer to a ping, and during the drain, the end of their subscriptions.
-    pub(in crate::node) fn resume_subscriptions(&mut self, cx: &mut Context, now: Millis) -> Vec<SessionId> {
+    pub(in crate::daemon) fn resume_subscriptions(&mut self, cx: &mut Context, now: Millis) -> Vec<SessionId> {
         if !self.timer.take_due(now) {
             return Vec::new();
         }
@@ -216,7 +216,7 @@ impl Subscriptions {
     ///
     /// Returns all sessions. The caller passes each to `Streams::finish_subscriptions`, which ends the subscriptions
     /// of a session that is not behind, for which no timer would fire.
-    pub(in crate::node) fn end_subscriptions(&mut self, cx: &mut Context) -> Vec<SessionId> {
+    pub(in crate::daemon) fn end_subscriptions(&mut self, cx: &mut Context) -> Vec<SessionId> {
         // Without subscribers in the index, `deliver` offers them no new messages.
         self.topics.clear();
         let mut ids = Vec::new();

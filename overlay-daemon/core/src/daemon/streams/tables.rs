@@ -17,30 +17,30 @@ use super::object_queue::{MAX_WAITING_BYTES, ObjectQueue, stream_id};
 use super::subscriptions::Subscriptions;
 use super::token_expiry::StreamTokens;
 use crate::admission::request_kind::Access;
+use crate::daemon::limits::admission::OUT_OF_MEMORY;
+use crate::daemon::model::events::SessionId;
+use crate::daemon::model::request::{ENDS_STREAM, KEEPS_STREAM};
+use crate::daemon::state::context::Context;
+use crate::daemon::state::session_state::{StreamKind, Upload};
+use crate::daemon::state::sessions::PARTIAL;
 use crate::memory::FRAME_BYTES;
-use crate::node::limits::admission::OUT_OF_MEMORY;
-use crate::node::model::events::SessionId;
-use crate::node::model::request::{ENDS_STREAM, KEEPS_STREAM};
-use crate::node::state::context::Context;
-use crate::node::state::session_state::{StreamKind, Upload};
-use crate::node::state::sessions::PARTIAL;
+use crate::objects::{Command, Event};
 use crate::routine::STOPPING;
-use crate::transfer::{Command, Event};
 
 /// The tables that refer to open streams. The streams themselves are stored in their sessions.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Streams {
-    pub(in crate::node) tokens: StreamTokens,
-    pub(in crate::node) subscriptions: Subscriptions,
+pub(in crate::daemon) struct Streams {
+    pub(in crate::daemon) tokens: StreamTokens,
+    pub(in crate::daemon) subscriptions: Subscriptions,
     /// The events that wait for the object engine, which runs on another thread.
-    pub(in crate::node) objects: ObjectQueue,
+    pub(in crate::daemon) objects: ObjectQueue,
     /// The streams on which clients read an object, with their requests for pieces that wait for memory.
-    pub(in crate::node) downloads: Downloads,
+    pub(in crate::daemon) downloads: Downloads,
 }
 
 impl Streams {
     /// Carries out a command of the object or value engine. Does nothing if the stream has been closed meanwhile.
-    pub(in crate::node) fn handle_command(&mut self, cx: &mut Context, command: Command) {
+    pub(in crate::daemon) fn handle_command(&mut self, cx: &mut Context, command: Command) {
         let (Command::Send(to, _) | Command::Finish(to, _) | Command::Reject(to, ..)) = command;
         let id = SessionId(to.session);
         let corr_id = to.corr_id;
@@ -91,14 +91,14 @@ impl Streams {
     }
 
     /// Closes a stream that the other side has ended, and confirms the END.
-    pub(in crate::node) fn handle_end(&mut self, cx: &mut Context, id: SessionId, frame: &Frame) {
+    pub(in crate::daemon) fn handle_end(&mut self, cx: &mut Context, id: SessionId, frame: &Frame) {
         if self.close_stream(cx, id, frame.corr_id).is_some() {
             cx.sessions.push(id, Frame::response(frame, 200, ENDS_STREAM, Bytes::new()));
         }
     }
 
     /// Removes a stream from every table, and ends its requests.
-    pub(in crate::node) fn close_stream(
+    pub(in crate::daemon) fn close_stream(
         &mut self,
         cx: &mut Context,
         id: SessionId,
@@ -131,7 +131,7 @@ impl Streams {
 
     /// Ends a stream with a rejection, after the messages and responses that are queued for it. Returns its
     /// protocol, if it was open.
-    pub(in crate::node) fn reset_stream(
+    pub(in crate::daemon) fn reset_stream(
         &mut self,
         cx: &mut Context,
         id: SessionId,
@@ -147,7 +147,7 @@ impl Streams {
     ///
     /// `Subscriptions::end_subscriptions` has listed them in `draining_subscriptions`. Outside a drain, that list is
     /// empty. The rejection `STOPPING` tells the client that the daemon shuts down.
-    pub(in crate::node) fn finish_subscriptions(&mut self, cx: &mut Context, id: SessionId) {
+    pub(in crate::daemon) fn finish_subscriptions(&mut self, cx: &mut Context, id: SessionId) {
         // A session is behind while one of its subscriptions has messages that are not queued yet.
         if self.subscriptions.is_behind(id) {
             return;
@@ -159,7 +159,7 @@ impl Streams {
     }
 
     /// Removes all streams of a session.
-    pub(in crate::node) fn remove_session(&mut self, cx: &mut Context, id: SessionId) {
+    pub(in crate::daemon) fn remove_session(&mut self, cx: &mut Context, id: SessionId) {
         let streams = cx.sessions.get(id).into_iter().flat_map(|state| state.protocol.streams());
         let open: Vec<u64> = streams.map(|(corr_id, _)| corr_id).collect();
         for corr_id in open {

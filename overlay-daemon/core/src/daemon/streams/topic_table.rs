@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_protocol::identity::{TenantId, Topic, TopicFilter};
 
-use crate::node::model::events::SessionId;
+use crate::daemon::model::events::SessionId;
 
 /// Identifies a subscription by its session and its `corr_id`.
-pub(in crate::node) type Subscriber = (SessionId, u64);
+pub(in crate::daemon) type Subscriber = (SessionId, u64);
 
 #[derive(Debug, Default)]
 struct TenantTopics {
@@ -24,10 +24,10 @@ struct TenantTopics {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::node) struct TopicTable(BTreeMap<TenantId, TenantTopics>);
+pub(in crate::daemon) struct TopicTable(BTreeMap<TenantId, TenantTopics>);
 
 impl TopicTable {
-    pub(in crate::node) fn add(&mut self, tenant: TenantId, topics: &[TopicFilter], subscriber: Subscriber) {
+    pub(in crate::daemon) fn add(&mut self, tenant: TenantId, topics: &[TopicFilter], subscriber: Subscriber) {
         let tenant = self.0.entry(tenant).or_default();
         for filter in topics {
             let subscribers = tenant.subscribers.entry(filter.clone()).or_default();
@@ -43,7 +43,7 @@ impl TopicTable {
     }
 
     /// Removes a subscription. `topics` must be the filters with which it was added.
-    pub(in crate::node) fn remove(&mut self, tenant: TenantId, topics: &[TopicFilter], subscriber: Subscriber) {
+    pub(in crate::daemon) fn remove(&mut self, tenant: TenantId, topics: &[TopicFilter], subscriber: Subscriber) {
         let Some(of_tenant) = self.0.get_mut(&tenant) else { return };
         for filter in topics {
             let Some(subscribers) = of_tenant.subscribers.get_mut(filter) else { continue };
@@ -81,17 +81,17 @@ impl TopicTable {
 
     /// Every subscriber of a tenant, once for each of its filters. A notice of lost messages that names no topic goes
     /// to all of them.
-    pub(in crate::node) fn all(&self, tenant: TenantId) -> impl Iterator<Item = Subscriber> {
+    pub(in crate::daemon) fn all(&self, tenant: TenantId) -> impl Iterator<Item = Subscriber> {
         self.0.get(&tenant).into_iter().flat_map(|of_tenant| of_tenant.subscribers.values()).flatten().copied()
     }
 
     /// Removes all subscribers when the graceful shutdown begins, so that they are offered no new messages.
-    pub(in crate::node) fn clear(&mut self) {
+    pub(in crate::daemon) fn clear(&mut self) {
         self.0.clear();
     }
 
     #[cfg(test)]
-    pub(in crate::node) fn is_empty(&self) -> bool {
+    pub(in crate::daemon) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }

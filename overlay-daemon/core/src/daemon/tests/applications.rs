@@ -47,7 +47,7 @@ fn flood(sim: &mut Sim, name: &str) -> (usize, usize) {
 }
 
 fn rejected_for_quota(sim: &Sim) -> Vec<u64> {
-    sim.nodes[0].application_stats().map(|stats| stats.rejected[Reason::Quota as usize]).collect()
+    sim.daemons[0].application_stats().map(|stats| stats.rejected[Reason::Quota as usize]).collect()
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn requests_in_flight_are_reserved_also_after_a_reload() {
     loud[20..].iter().for_each(|id| upload(&mut sim, *id));
     let quiet = publisher(&mut sim, "quiet");
     upload(&mut sim, quiet);
-    assert_eq!((rejected_for_quota(&sim), sim.nodes[0].requests_in_flight()), (vec![0, 0, 5], vec![21]));
+    assert_eq!((rejected_for_quota(&sim), sim.daemons[0].requests_in_flight()), (vec![0, 0, 5], vec![21]));
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn only_the_daemon_names_the_application_of_a_message() {
         (None, forged.into()),
     ];
     assert_eq!(received.collect::<Vec<_>>(), want);
-    let report: serde_json::Value = serde_json::from_slice(&sim.nodes[0].report(sim.clock().now)).unwrap();
+    let report: serde_json::Value = serde_json::from_slice(&sim.daemons[0].report(sim.clock().now)).unwrap();
     assert_eq!(
         report["applications"][0],
         serde_json::json!({

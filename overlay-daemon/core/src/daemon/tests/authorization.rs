@@ -9,7 +9,7 @@ use super::sim::{SIGNED_BY, Sim, UNIX_MS};
 use super::*;
 
 const NODE: &str = "spiffe://example.org/ns/a/overlaynode/mesh";
-const PEER: &str = "spiffe://example.org/ns/a/overlaynode/mesh/pod/node-1";
+const PEER: &str = "spiffe://example.org/ns/a/overlaynode/mesh/pod/mesh-1";
 const TENANTS: [u128; 3] = [0, 5, 6];
 /// The tenants that the daemon carries.
 const CARRIED: [u128; 2] = [0, 5];
@@ -114,12 +114,12 @@ fn oracle(case: &Case) -> u16 {
 /// The status of the response to the START on `corr_id`.
 fn code(sim: &mut Sim, id: SessionId, corr_id: u64) -> u16 {
     let now = sim.clock().now;
-    sim.nodes[0].handle_sent(id, now);
+    sim.daemons[0].handle_sent(id, now);
     let mut answer = None;
-    while let Some((to, frames)) = sim.nodes[0].poll_transmit(now) {
+    while let Some((to, frames)) = sim.daemons[0].poll_transmit(now) {
         answer = answer
             .or(frames.iter().find(|f| to == id && f.corr_id == corr_id && f.flags.has(Flags::RESP)).map(|f| f.code));
-        sim.nodes[0].handle_sent(to, now);
+        sim.daemons[0].handle_sent(to, now);
     }
     answer.unwrap()
 }
@@ -139,7 +139,7 @@ fn verify(case: &Case, sim: &Sim) -> Result<Grant, Rejection> {
         exp: now.checked_add_signed(case.exp).unwrap(),
     };
     let principal = if case.local { Principal::Local } else { Principal::Certificate(PEER.parse().unwrap()) };
-    Grant::new(claims, SIGNED_BY, &sim.nodes[0].cx.identity.without_pod(), &principal, UNIX_MS)
+    Grant::new(claims, SIGNED_BY, &sim.daemons[0].cx.identity.without_pod(), &principal, UNIX_MS)
 }
 
 fn unrestricted_grant(sim: &Sim, local: bool) -> Grant {
@@ -166,7 +166,7 @@ fn check(case: &Case) {
     sim.dial(1, 0);
     sim.run(50);
     let readers: Vec<(u128, SessionId)> = CARRIED.map(|tenant| (tenant, reader(&mut sim, tenant))).to_vec();
-    let by_peer = sim.nodes[0].cx.sessions.iter().find(|(_, state)| state.peer().is_some()).map(|(id, _)| id);
+    let by_peer = sim.daemons[0].cx.sessions.iter().find(|(_, state)| state.peer().is_some()).map(|(id, _)| id);
     let id = if case.local { sim.client(0) } else { by_peer.unwrap() };
     let app = match case.request {
         Request::Gossip => AppProto::GOSSIP,
@@ -188,14 +188,14 @@ fn check(case: &Case) {
         renewal => {
             let old = if renewal == Request::RenewPublish { publish } else { subscribe };
             let grant = unrestricted_grant(&sim, case.local);
-            sim.nodes[0].handle_frame(id, start(corr_id, &old), Some(Ok(grant)), clock);
+            sim.daemons[0].handle_frame(id, start(corr_id, &old), Some(Ok(grant)), clock);
             assert_eq!(code(&mut sim, id, corr_id), if CARRIED.contains(&case.tenant) { 200 } else { 403 });
             corr_id += 2;
             Operation::Renew { stream: corr_id - 2 }
         }
     };
     let grant = verify(case, &sim);
-    sim.nodes[0].handle_frame(id, start(corr_id, &open), Some(grant), clock);
+    sim.daemons[0].handle_frame(id, start(corr_id, &open), Some(grant), clock);
     let got = code(&mut sim, id, corr_id);
     let want = oracle(case);
     assert_eq!(got, want);
@@ -204,7 +204,7 @@ fn check(case: &Case) {
         for (to, frame_tenant) in [(corr_id, case.tenant), (corr_id, 5 - case.tenant.min(5))] {
             let record = message("x").encode();
             let frame = Frame::new(Flags::REQ, AppProto::PUBSUB, TenantId(frame_tenant), to, record);
-            sim.nodes[0].handle_frame(id, frame, None, clock);
+            sim.daemons[0].handle_frame(id, frame, None, clock);
         }
         for (tenant, reader) in readers {
             let events = |frames: &[Frame]| frames.iter().filter(|frame| frame.flags.has(Flags::EVENT)).count();
@@ -228,7 +228,7 @@ fn reader(sim: &mut Sim, tenant: u128) -> SessionId {
 /// The frames queued for a session.
 fn queued_frames(sim: &mut Sim, id: SessionId) -> Vec<Frame> {
     let now = sim.clock().now;
-    sim.nodes[0].cx.sessions.take_queued(id, now)
+    sim.daemons[0].cx.sessions.take_queued(id, now)
 }
 
 proptest! {

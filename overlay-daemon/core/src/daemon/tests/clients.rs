@@ -32,8 +32,8 @@ fn a_removed_client_loses_its_session() {
     let (removed, _) = connect(&mut sim, client("b"));
     sim.configure(|config| config.overlay.clients = Some(vec![client("a")]));
     sim.run(5);
-    let node = &sim.nodes[0];
-    assert!(node.cx.sessions.get(kept).is_some() && node.cx.sessions.get(removed).is_none());
+    let daemon = &sim.daemons[0];
+    assert!(daemon.cx.sessions.get(kept).is_some() && daemon.cx.sessions.get(removed).is_none());
     assert_eq!(sim.rejected(0, Reason::Auth), 1);
     assert_eq!(connect(&mut sim, client("b")).1, 403);
 }

@@ -55,7 +55,7 @@ fn z1_z3_a_corrupt_payload_is_rejected_once() {
     for chunk in split_chunks(&payload, hash) {
         publish(&mut sim, 0, publisher, 1, &Publish::Chunk(chunk));
     }
-    assert_eq!(sim.nodes[0].cx.sessions.requests_in_flight(), 0, "the upload ended");
+    assert_eq!(sim.daemons[0].cx.sessions.requests_in_flight(), 0, "the upload ended");
     let bomb = compressed(&message(vec![0; CHUNK_BYTES]).encode());
     sim.client_sends(0, publisher, request(Flags::COMP, bomb));
     publish(&mut sim, 0, publisher, 1, &message("after"));
@@ -72,14 +72,14 @@ fn z4_compression_before_hello_closes_the_session() {
     let early = sim.client_as(0, Principal::Local, &hello);
     let late = SessionId(77);
     let now = sim.clock().now;
-    assert!(sim.nodes[0].handle_open(late, NewSession::local(START.after(3_000)), now));
+    assert!(sim.daemons[0].handle_open(late, NewSession::local(START.after(3_000)), now));
     let hello_frame =
         Frame::new(Flags::REQ | Flags::COMP, AppProto::CONTROL, TenantId(0), 1, compressed(&json(&hello)));
-    assert!(sim.nodes[0].is_established(early) && !sim.nodes[0].is_established(late));
+    assert!(sim.daemons[0].is_established(early) && !sim.daemons[0].is_established(late));
     sim.client_sends_frame(0, late, hello_frame, None);
-    assert!(!sim.nodes[0].is_established(late));
+    assert!(!sim.daemons[0].is_established(late));
     sim.run(5);
-    assert!(sim.nodes[0].cx.sessions.get(late).is_none(), "closed");
+    assert!(sim.daemons[0].cx.sessions.get(late).is_none(), "closed");
 }
 
 /// A START may be compressed, within the size limit of a START.
@@ -125,7 +125,7 @@ fn ack_req_is_answered_with_the_window() {
     let all = 1_048_576;
     let want = [(200, 0), (206, all), (206, all), (206, all - 65_536), (200, 0), (206, all), (400, 0), (206, all)];
     assert_eq!(windows, want);
-    assert_eq!(sim.nodes[0].cx.sessions.requests_in_flight(), 0);
+    assert_eq!(sim.daemons[0].cx.sessions.requests_in_flight(), 0);
     sim.client_sends(0, publisher, request(Flags::ACK_REQ | Flags::END, Bytes::new()));
     sim.client_sends(0, publisher, request(Flags::ACK_REQ, Bytes::new()));
     sim.run(5);
@@ -138,12 +138,12 @@ fn ack_req_is_answered_with_the_window() {
     assert_eq!(codes, [400], "a subscription takes no requests, so it has no window");
 }
 
-/// A session that looks to node 0 like its peer node-1. It sends nothing by itself.
+/// A session that looks to daemon 0 like its peer mesh-1. It sends nothing by itself.
 struct FakePeer(SessionId);
 
 impl FakePeer {
     fn new(sim: &mut Sim) -> Self {
-        let daemon = DaemonHello::new("node-1", Incarnation(99), overlay_protocol::record::VERSION);
+        let daemon = DaemonHello::new("mesh-1", Incarnation(99), overlay_protocol::record::VERSION);
         let hello = Hello { daemon: Some(daemon), ..Hello::default() };
         Self(sim.client_as(0, Principal::Certificate(identity(1)), &hello))
     }
@@ -163,7 +163,7 @@ impl FakePeer {
     }
 
     fn state(&self, sim: &Sim) -> Option<State> {
-        sim.nodes[0].cx.sessions.get(self.0).map(|state| state.protocol.state())
+        sim.daemons[0].cx.sessions.get(self.0).map(|state| state.protocol.state())
     }
 }
 
@@ -212,7 +212,7 @@ fn a_session_rejected_for_too_long_closes() {
     }
     assert!(waited >= GIVE_UP_MS && (9..20).contains(&rejected), "{rejected} in {waited} ms");
     assert_eq!(
-        (sim.nodes[0].cx.sessions.len(), sim.nodes[0].cx.sessions.link_count(), sim.rejected(0, Reason::Timeout)),
+        (sim.daemons[0].cx.sessions.len(), sim.daemons[0].cx.sessions.link_count(), sim.rejected(0, Reason::Timeout)),
         (0, 0, 1)
     );
 }
@@ -233,11 +233,11 @@ fn f4_retry_after_at_its_maximum_is_clamped() {
         let mut clock = sim.clock();
         for _ in 0..36_000 {
             clock.now = clock.now.after(100);
-            sim.nodes[0].handle_timeout(clock);
-            while sim.nodes[0].poll_transmit(clock.now).is_some() {}
+            sim.daemons[0].handle_timeout(clock);
+            while sim.daemons[0].poll_transmit(clock.now).is_some() {}
         }
         clock.now = Millis(u64::MAX);
-        sim.nodes[0].handle_timeout(clock);
+        sim.daemons[0].handle_timeout(clock);
     }
 }
 
@@ -247,16 +247,16 @@ fn a_daemon_under_pressure_backs_off() {
     let mut sim = Sim::new(2);
     sim.full_mesh();
     let states = |sim: &Sim| {
-        sim.nodes[0]
+        sim.daemons[0]
             .cx
             .sessions
             .linked()
             .iter()
-            .map(|id| sim.nodes[0].cx.sessions.get(*id).unwrap().protocol.state())
+            .map(|id| sim.daemons[0].cx.sessions.get(*id).unwrap().protocol.state())
             .collect::<Vec<_>>()
     };
     assert_eq!(states(&sim), [State::Active]);
-    sim.nodes[0].handle_readiness(ReadinessReport::default(), Shedding::ForLoad);
+    sim.daemons[0].handle_readiness(ReadinessReport::default(), Shedding::ForLoad);
     let subscriber = sim.subscriber(0);
     let publisher = sim.publisher(1);
     for n in 0..6 {
@@ -264,7 +264,7 @@ fn a_daemon_under_pressure_backs_off() {
         assert_eq!(states(&sim), [State::Backoff]);
         publish(&mut sim, 1, publisher, 1, &message(format!("m{n}")));
     }
-    sim.nodes[0].handle_readiness(ReadinessReport::default(), Shedding::Off);
+    sim.daemons[0].handle_readiness(ReadinessReport::default(), Shedding::Off);
     sim.run(2_500);
     assert_eq!(states(&sim), [State::Active]);
     assert_eq!(texts(&sim.client_frames(0, subscriber)).len(), 6);
@@ -279,7 +279,7 @@ fn flood(sim: &mut Sim, attacker: SessionId, most: u64, mut next: impl FnMut(u64
     let began = sim.clock().now;
     let mut sent = 0;
     let mut read = 0;
-    while read < most && sim.nodes[0].cx.sessions.get(attacker).is_some() {
+    while read < most && sim.daemons[0].cx.sessions.get(attacker).is_some() {
         match sim.paused(0, attacker) {
             Some(until) if until > sim.clock().now => sim.run(1),
             _ => {
@@ -345,7 +345,7 @@ fn f7_rapid_resets_are_throttled_then_closed() {
     // Accepted STARTs do not count against the budget; the rate limit allows 200 a second.
     assert!(read <= MOST_READ + 200 * 13, "{read} frames");
     assert!(
-        sim.nodes[0].streams.subscriptions.topics.is_empty() || sim.nodes[0].cx.sessions.len() == 2,
+        sim.daemons[0].streams.subscriptions.topics.is_empty() || sim.daemons[0].cx.sessions.len() == 2,
         "only the honest clients are left"
     );
     let accepted = sim.client_frames(0, attacker).iter().filter(|f| f.code == 200 && !f.flags.has(Flags::END)).count();
@@ -365,7 +365,7 @@ fn f7_an_upload_that_never_ends_is_bounded() {
     }
     let codes: Vec<u16> = answers(&sim, publisher, 1).iter().map(|(code, ..)| *code).collect();
     assert_eq!(codes, [400, 400], "the payload does not match its hash; then a chunk without a message");
-    assert_eq!(sim.nodes[0].cx.sessions.requests_in_flight(), 0);
+    assert_eq!(sim.daemons[0].cx.sessions.requests_in_flight(), 0);
 }
 
 /// Accepted frames do not count against the budget: a client that only publishes is never paused.
@@ -404,11 +404,11 @@ fn f3_a_rejected_start_leaves_no_stream() {
         let start = Frame::new(Flags::REQ | Flags::START, AppProto::PUBSUB, TenantId(0), 3 + 2 * n as u64, payload);
         let grant = Some(sim.grant());
         sim.client_sends_frame(0, client, start, grant);
-        assert_eq!(sim.nodes[0].cx.sessions.get(client).unwrap().protocol.streams().count(), 0);
+        assert_eq!(sim.daemons[0].cx.sessions.get(client).unwrap().protocol.streams().count(), 0);
     }
     sim.run(5);
     assert!(answers(&sim, client, 1).iter().all(|(code, _, end)| (*code, *end) == (400, true)));
-    assert!(sim.nodes[0].streams.subscriptions.topics.is_empty());
+    assert!(sim.daemons[0].streams.subscriptions.topics.is_empty());
 }
 
 /// F3, F7: a START that is rejected for its header or for the number of streams is answered with END,
@@ -430,7 +430,7 @@ fn f3_a_rejected_start_is_answered_with_end() {
     let answers: Vec<_> = answers(&sim, client, 1).iter().map(|(code, _, end)| (*code, *end)).collect();
     assert!(answers[..256].iter().all(|answer| *answer == (200, false)));
     assert_eq!(answers[256..], [(429, true), (400, false), (400, true), (400, true)]);
-    assert_eq!(sim.nodes[0].cx.sessions.get(client).unwrap().protocol.streams().count(), 256);
+    assert_eq!(sim.daemons[0].cx.sessions.get(client).unwrap().protocol.streams().count(), 256);
 }
 
 /// S6: a session that has used all stream ids closes in order, and no message is lost.
@@ -440,8 +440,8 @@ fn s6_a_session_without_free_stream_ids_is_replaced() {
     sim.full_mesh();
     let subscriber = sim.subscriber(1);
     let publisher = sim.publisher(0);
-    for node in &mut sim.nodes {
-        for (_, state) in node.cx.sessions.iter_mut() {
+    for daemon in &mut sim.daemons {
+        for (_, state) in daemon.cx.sessions.iter_mut() {
             let last = if state.protocol.role() == Role::Dialer { u64::MAX } else { u64::MAX - 1 };
             state.protocol.skip_to(last);
         }
@@ -450,7 +450,7 @@ fn s6_a_session_without_free_stream_ids_is_replaced() {
         publish(&mut sim, 0, publisher, 1, &message(format!("m{n}")));
         sim.run(5_100); // a ping each
     }
-    assert_eq!((sim.nodes[0].connected_peers(), sim.nodes[1].connected_peers()), (0, 0), "closed, on both sides");
+    assert_eq!((sim.daemons[0].connected_peers(), sim.daemons[1].connected_peers()), (0, 0), "closed, on both sides");
     sim.dial(0, 1);
     sim.run(100);
     publish(&mut sim, 0, publisher, 1, &message("m2"));

@@ -24,7 +24,7 @@ fn m1_subscriptions_count_against_the_memory_budget() {
     let grant = sim.grant_with(sim::SIGNED_BY, |claims| claims.subscribe = vec![TopicFilter::all()]);
     sim.run(1_000);
     let mut codes = Vec::new();
-    let unused = sim.nodes[0].cx.gossip.memory();
+    let unused = sim.daemons[0].cx.gossip.memory();
     let clients: Vec<SessionId> = (0..8).map(|_| sim.client(0)).collect();
     for client in &clients {
         for n in 0..200 {
@@ -38,31 +38,31 @@ fn m1_subscriptions_count_against_the_memory_budget() {
     let opened = codes.iter().filter(|code| **code == 200).count();
     assert!((200..400).contains(&opened) && codes.len() == 1_600, "{opened} of {}", codes.len());
     assert!(codes.iter().all(|code| [200, 503].contains(code)));
-    assert!(sim.nodes[0].memory_used() <= 16 << 20);
+    assert!(sim.daemons[0].memory_used() <= 16 << 20);
     let ended = Frame::new(Flags::REQ | Flags::END, AppProto::PUBSUB, TenantId(0), 3, Bytes::new());
-    let before = sim.nodes[0].memory_used();
+    let before = sim.daemons[0].memory_used();
     sim.client_starts(0, clients[0], ended, None);
     sim.run(5);
-    assert!(sim.nodes[0].memory_used() + 30_000 < before);
-    clients.into_iter().for_each(|client| sim.nodes[0].handle_closed(client));
+    assert!(sim.daemons[0].memory_used() + 30_000 < before);
+    clients.into_iter().for_each(|client| sim.daemons[0].handle_closed(client));
     // No worker takes the events for objects here.
-    sim.nodes[0].poll_object_events();
+    sim.daemons[0].poll_object_events();
     sim.run(1_000);
-    assert_eq!(sim.nodes[0].memory_used(), unused);
+    assert_eq!(sim.daemons[0].memory_used(), unused);
 }
 
 /// The session of a daemon with its only peer, and the stream on which that peer sends gossip.
-fn gossip_in(sim: &Sim, node: usize) -> (SessionId, u64) {
+fn gossip_in(sim: &Sim, daemon: usize) -> (SessionId, u64) {
     let streams = |(id, state): (SessionId, &SessionState)| {
         state.protocol.streams().find(|(_, s)| matches!(s.kind, StreamKind::GossipIn)).map(|(corr_id, _)| (id, corr_id))
     };
-    sim.nodes[node].cx.sessions.iter().find_map(streams).unwrap()
+    sim.daemons[daemon].cx.sessions.iter().find_map(streams).unwrap()
 }
 
-fn peer_sends(sim: &mut Sim, node: usize, record: &Record) {
-    let (id, corr_id) = gossip_in(sim, node);
+fn peer_sends(sim: &mut Sim, daemon: usize, record: &Record) {
+    let (id, corr_id) = gossip_in(sim, daemon);
     let frame = Frame::new(Flags::REQ, AppProto::GOSSIP, TenantId(0), corr_id, record.encode());
-    sim.client_starts(node, id, frame, None);
+    sim.client_starts(daemon, id, frame, None);
 }
 
 /// G3, F6: a peer that floods with well-formed records of any kind is read more and more slowly, but
@@ -92,7 +92,7 @@ fn f6_a_flooding_peer_is_throttled_and_an_honest_one_is_not() {
             }
         }
         assert!(until > Millis(0) && read < 6_000, "{read} of 20 a millisecond");
-        assert_eq!((sim.nodes[0].connected_peers(), sim.rejected(0, Reason::Quota)), (1, 0));
+        assert_eq!((sim.daemons[0].connected_peers(), sim.rejected(0, Reason::Quota)), (1, 0));
     }
     let mut sim = Sim::with(2, |config| {
         config.overlay.per_peer_rps = 10_000;
@@ -138,7 +138,7 @@ fn clients_without_a_token_do_not_use_up_the_rate_limit() {
     }
     assert_eq!(accepted(&sim, publisher), 100);
     assert_eq!(
-        (sim.nodes[0].connected_peers(), sim.nodes[0].cx.sessions.len()),
+        (sim.daemons[0].connected_peers(), sim.daemons[0].cx.sessions.len()),
         (0, 6),
         "no session is closed for useless frames"
     );
@@ -162,18 +162,18 @@ fn f7_slow_uploads_leave_quota_for_others() {
         }
     }
     assert!(
-        (200..=256).contains(&sim.nodes[0].cx.sessions.requests_in_flight()),
+        (200..=256).contains(&sim.daemons[0].cx.sessions.requests_in_flight()),
         "{}",
-        sim.nodes[0].cx.sessions.requests_in_flight()
+        sim.daemons[0].cx.sessions.requests_in_flight()
     );
-    assert!(sim.nodes[0].queue_utilization() <= 50);
+    assert!(sim.daemons[0].queue_utilization() <= 50);
     let subscriber = sim.subscriber(0);
     let publisher = sim.publisher(0);
     publish(&mut sim, 0, publisher, 1, &message("m"));
     sim.run(20);
     assert_eq!((accepted(&sim, publisher), texts(&sim.client_frames(0, subscriber)).len()), (1, 1));
     sim.run(7_000);
-    assert_eq!(sim.nodes[0].cx.sessions.requests_in_flight(), 0);
+    assert_eq!(sim.daemons[0].cx.sessions.requests_in_flight(), 0);
 }
 
 /// F8: the name in a stranger's HELLO is kept while its session lives, in case it becomes a peer. So
@@ -186,7 +186,7 @@ fn f8_daemon_names_are_bounded() {
         let daemon = DaemonHello::new("x".repeat(len), Incarnation(9), overlay_protocol::record::VERSION);
         sim.client_as(0, principal, &Hello { daemon: Some(daemon), ..Hello::default() });
         sim.run(5);
-        assert_eq!(sim.nodes[0].cx.sessions.len(), sessions, "{len}");
+        assert_eq!(sim.daemons[0].cx.sessions.len(), sessions, "{len}");
     }
 }
 
@@ -205,11 +205,11 @@ fn s5_a_peer_that_forwards_nothing_loses_no_message_at_shutdown() {
         publish(&mut sim, 0, publisher, 1, &message(format!("m{n}")));
     }
     assert_eq!(accepted(&sim, publisher), 0);
-    sim.nodes[0].handle_drain();
+    sim.daemons[0].handle_drain();
     while !sim.is_drained(0) {
         sim.run(1);
     }
-    sim.nodes[0].handle_shutdown();
+    sim.daemons[0].handle_shutdown();
     sim.run(50);
     assert_eq!(accepted(&sim, publisher), 20);
     assert_eq!(texts(&sim.client_frames(2, subscriber)).len(), 20);
@@ -229,8 +229,8 @@ fn sessions_without_a_stream_are_closed_for_new_clients() {
     sim.run(3_000);
     let publishers: Vec<SessionId> = (0..9).map(|_| sim.publisher(0)).collect();
     sim.run(100);
-    assert!(idle.iter().all(|id| sim.nodes[0].cx.sessions.get(*id).is_none()));
-    assert_eq!((sim.nodes[0].cx.sessions.len(), sim.rejected(0, Reason::Quota)), (10, 10));
+    assert!(idle.iter().all(|id| sim.daemons[0].cx.sessions.get(*id).is_none()));
+    assert_eq!((sim.daemons[0].cx.sessions.len(), sim.rejected(0, Reason::Quota)), (10, 10));
     publishers.iter().for_each(|client| publish(&mut sim, 0, *client, 1, &message("m")));
     sim.run(4_000);
     let late = sim.client(0);
@@ -251,11 +251,11 @@ fn a_session_with_queued_messages_is_not_idle() {
         publish(&mut sim, 0, publisher, 1, &message(format!("m{n}")));
         sim.run(10);
     }
-    let stream = sim.nodes[0].cx.sessions.get(subscriber).unwrap().protocol.streams().next().unwrap().0;
+    let stream = sim.daemons[0].cx.sessions.get(subscriber).unwrap().protocol.streams().next().unwrap().0;
     let end = Frame::new(Flags::REQ | Flags::END, AppProto::PUBSUB, TenantId(0), stream, Bytes::new());
     sim.client_starts(0, subscriber, end, None);
     sim.run(4_000);
-    assert_eq!(sim.nodes[0].cx.sessions.get(subscriber).unwrap().protocol.streams().count(), 0);
+    assert_eq!(sim.daemons[0].cx.sessions.get(subscriber).unwrap().protocol.streams().count(), 0);
     let early = sim.client(0);
     sim.run(100);
     sim.stall(0, subscriber, false);
@@ -313,5 +313,5 @@ fn g1_a_flooding_peer_leaves_room_for_local_messages() {
     let got = texts(&sim.client_frames(2, subscriber));
     let own = got.iter().filter(|text| text.starts_with("own")).count();
     assert_eq!((accepted, own), (60, 60), "of {} in all", got.len());
-    assert!(sim.nodes[2].gossip_stats().grafts > 0, "the flood was so small that all of it was pushed");
+    assert!(sim.daemons[2].gossip_stats().grafts > 0, "the flood was so small that all of it was pushed");
 }

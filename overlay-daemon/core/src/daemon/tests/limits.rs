@@ -19,8 +19,8 @@ fn small_memory(config: &mut DaemonConfig) {
     config.overlay.per_peer_inflight = 512;
 }
 
-fn codes(sim: &Sim, node: usize, client: SessionId) -> Vec<u16> {
-    let answers = sim.client_frames(node, client);
+fn codes(sim: &Sim, daemon: usize, client: SessionId) -> Vec<u16> {
+    let answers = sim.client_frames(daemon, client);
     answers.iter().filter(|f| f.flags.has(Flags::RESP)).map(|f| f.code).collect()
 }
 
@@ -88,10 +88,10 @@ fn apply(sim: &mut Sim, clients: &mut Vec<SessionId>, op: Op) {
         Op::Close(n) => {
             let Some(client) = at(n) else { return };
             clients.retain(|other| *other != client);
-            sim.nodes[0].handle_closed(client);
+            sim.daemons[0].handle_closed(client);
         }
-        Op::Reading(bytes) => sim.nodes[0].handle_reader_memory(bytes),
-        Op::Drain => sim.nodes[0].handle_drain(),
+        Op::Reading(bytes) => sim.daemons[0].handle_reader_memory(bytes),
+        Op::Drain => sim.daemons[0].handle_drain(),
     }
     // A client's role is set by the stream that it opens once it has a session.
     if let (Op::Publisher | Op::Subscriber, Some(client)) = (op, clients.last().copied()) {
@@ -118,16 +118,16 @@ proptest! {
         let mut clients = Vec::new();
         for op in ops {
             apply(&mut sim, &mut clients, op);
-            prop_assert_eq!(sim.nodes[0].cx.sessions.reserved(), sim.nodes[0].cx.sessions.count_memory(), "after {:?}", op);
+            prop_assert_eq!(sim.daemons[0].cx.sessions.reserved(), sim.daemons[0].cx.sessions.count_memory(), "after {:?}", op);
         }
-        let ids: Vec<SessionId> = sim.nodes[0].cx.sessions.iter().map(|(id, _)| id).collect();
-        ids.into_iter().for_each(|id| sim.nodes[0].handle_closed(id));
-        prop_assert_eq!((sim.nodes[0].cx.sessions.reserved(), sim.nodes[0].cx.sessions.rejected()), (0, 0));
-        prop_assert_eq!(sim.nodes[0].cx.sessions.steady_bytes(), 0);
-        sim.nodes[0].handle_reader_memory(0);
+        let ids: Vec<SessionId> = sim.daemons[0].cx.sessions.iter().map(|(id, _)| id).collect();
+        ids.into_iter().for_each(|id| sim.daemons[0].handle_closed(id));
+        prop_assert_eq!((sim.daemons[0].cx.sessions.reserved(), sim.daemons[0].cx.sessions.rejected()), (0, 0));
+        prop_assert_eq!(sim.daemons[0].cx.sessions.steady_bytes(), 0);
+        sim.daemons[0].handle_reader_memory(0);
         sim.run(250_000);
         // The last message of each publisher and topic is remembered.
-        prop_assert!(sim.nodes[0].memory_used() < 10_000, "messages and their ids are evicted");
+        prop_assert!(sim.daemons[0].memory_used() < 10_000, "messages and their ids are evicted");
     }
 }
 
@@ -139,7 +139,7 @@ fn m1_full_queues_shed_writes_and_stay_within_the_budget() {
     let publisher = sim.publisher(0);
     let quick = sim.subscriber(0);
     let slow: Vec<_> = (0..20).map(|_| sim.subscriber(0)).collect();
-    let base = sim.nodes[0].memory_used();
+    let base = sim.daemons[0].memory_used();
     let mut peak = 0;
     for n in 0..1_000_u32 {
         // One subscriber after another stops reading, so that each has other messages queued.
@@ -147,7 +147,7 @@ fn m1_full_queues_shed_writes_and_stay_within_the_budget() {
         let payload = [&n.to_be_bytes()[..], &[0; 60_000]].concat();
         publish(&mut sim, 0, publisher, 1, &message(payload));
         sim.run(100);
-        peak = peak.max(sim.nodes[0].memory_used());
+        peak = peak.max(sim.daemons[0].memory_used());
     }
     let codes = codes(&sim, 0, publisher);
     let count = |code| codes.iter().filter(|c| **c == code).count();
@@ -161,9 +161,9 @@ fn m1_full_queues_shed_writes_and_stay_within_the_budget() {
         0,
         "a subscriber that reads misses nothing"
     );
-    slow.iter().for_each(|client| sim.nodes[0].handle_closed(*client));
+    slow.iter().for_each(|client| sim.daemons[0].handle_closed(*client));
     sim.run(250_000);
-    assert!(sim.nodes[0].memory_used() <= base, "memory was not released");
+    assert!(sim.daemons[0].memory_used() <= base, "memory was not released");
 }
 
 /// An upload reserves its announced size. Above the budget it is rejected before its first chunk.
@@ -185,7 +185,7 @@ fn m1_an_upload_reserves_its_size_at_begin() {
         );
     }
     publish(&mut sim, 0, publishers[7], 1, &Publish::begin(MAX_MESSAGE_BYTES as u32, [1; 32]));
-    assert!(sim.nodes[0].memory_utilization() < 10, "memory is released when the streams end");
+    assert!(sim.daemons[0].memory_utilization() < 10, "memory is released when the streams end");
 }
 
 /// The threshold is at 51 MiB, of which 400 sessions take 10 MiB. Their sockets could take another 50 MiB.
@@ -230,7 +230,7 @@ fn an_open_upload_pins_no_read_buffer() {
     publish(&mut sim, 0, client, 1, &Publish::begin(MAX_MESSAGE_BYTES as u32, hash));
     let read_buffer = Publish::Chunk(Chunk { hash, index: 0, bytes: vec![0; CHUNK_BYTES].into() }).encode();
     sim.client_sends(0, client, Frame::new(Flags::REQ, AppProto::PUBSUB, TenantId(0), 1, read_buffer.clone()));
-    assert!(sim.nodes[0].memory_used() > MIB, "the upload is still open");
+    assert!(sim.daemons[0].memory_used() > MIB, "the upload is still open");
     assert!(read_buffer.is_unique());
 }
 
@@ -253,48 +253,48 @@ fn opening(of: &str, dialed: Option<PeerIndex>) -> NewSession {
 fn m1_a_full_daemon_rejects_clients_and_accepts_its_peers() {
     let mut sim = Sim::with(3, |config| config.overlay.max_sessions = 5);
     let clock = sim.clock();
-    let node = &mut sim.nodes[0];
+    let daemon = &mut sim.daemons[0];
     let client = "spiffe://example.org/ns/a/client/app";
     for n in 0..10 {
-        assert!(node.handle_open(SessionId(100 + n), opening(client, None), clock.now));
+        assert!(daemon.handle_open(SessionId(100 + n), opening(client, None), clock.now));
     }
     assert_eq!(
-        (node.cx.sessions.len(), node.cx.sessions.rejected()),
+        (daemon.cx.sessions.len(), daemon.cx.sessions.rejected()),
         (10, 7),
         "three of five: two are reserved for peers"
     );
     for n in 0..10 {
         let hello = Frame::new(Flags::REQ, AppProto::CONTROL, TenantId(0), 1, json(&Hello::default()));
-        node.handle_frame(SessionId(100 + n), hello, None, clock);
+        daemon.handle_frame(SessionId(100 + n), hello, None, clock);
     }
     let mut answers = BTreeMap::new();
-    while let Some((id, frames)) = node.poll_transmit(clock.now) {
+    while let Some((id, frames)) = daemon.poll_transmit(clock.now) {
         let [frame] = &frames[..] else { panic!("{frames:?}") };
         let retry = overlay_protocol::control::parse::<overlay_protocol::status::ErrorBody>(&frame.payload)
             .and_then(|b| b.retry_after_ms);
         answers.insert(id.0, (frame.code, frame.corr_id, retry));
-        node.handle_sent(id, clock.now);
+        daemon.handle_sent(id, clock.now);
     }
     assert!((100..103).all(|id| answers[&id] == (200, 1, None)), "{answers:?}");
     assert!((103..110).all(|id| answers[&id] == (429, 1, Some(1_000))), "{answers:?}");
-    let outputs: Vec<Output> = std::iter::from_fn(|| node.poll_output()).collect();
+    let outputs: Vec<Output> = std::iter::from_fn(|| daemon.poll_output()).collect();
     assert_eq!(outputs.iter().filter(|o| matches!(o, Output::Close(_))).count(), 7, "rejected sessions are closed");
     assert_eq!(outputs.iter().filter(|o| **o == Output::Rejected(Reason::Quota)).count(), 7);
-    (103..110).for_each(|id| node.handle_closed(SessionId(id)));
+    (103..110).for_each(|id| daemon.handle_closed(SessionId(id)));
     sim.dial(1, 0);
     sim.dial(0, 2);
     sim.run(100);
-    assert_eq!((sim.nodes[0].connected_peers(), sim.nodes[0].cx.sessions.rejected()), (2, 0));
+    assert_eq!((sim.daemons[0].connected_peers(), sim.daemons[0].cx.sessions.rejected()), (2, 0));
 }
 
 /// The number of sessions kept open only until their rejection is sent is limited.
 #[test]
 fn m1_rejected_sessions_are_bounded() {
     let mut sim = Sim::with(1, |config| config.overlay.max_sessions = 1);
-    let node = &mut sim.nodes[0];
+    let daemon = &mut sim.daemons[0];
     let client = "spiffe://example.org/ns/a/client/app";
-    let opened = (0..2_000).filter(|n| node.handle_open(SessionId(*n), opening(client, None), Millis(0))).count();
-    assert_eq!((opened, node.cx.sessions.rejected()), (1 + MAX_REJECTED_SESSIONS, MAX_REJECTED_SESSIONS));
+    let opened = (0..2_000).filter(|n| daemon.handle_open(SessionId(*n), opening(client, None), Millis(0))).count();
+    assert_eq!((opened, daemon.cx.sessions.rejected()), (1 + MAX_REJECTED_SESSIONS, MAX_REJECTED_SESSIONS));
 }
 
 /// A drain ends a subscription after everything that is queued for it in any lane, and reports what a
@@ -316,7 +316,7 @@ fn s5_a_subscription_ends_after_its_messages() {
         sim.run(5);
     }
     let accepted = codes(&sim, 0, publisher).iter().filter(|c| **c == 200).count() - 1;
-    sim.nodes[0].handle_drain();
+    sim.daemons[0].handle_drain();
     assert!(!sim.is_drained(0));
     sim.stall(0, subscriber, false);
     sim.run(500);
@@ -340,12 +340,12 @@ fn sigterm_comes(sigterm: u64, depth: u32, fanout: u32, burst: u32) -> Result<()
         config.overlay.per_peer_rps = 500;
     });
     sim.full_mesh();
-    let subscribers: Vec<_> = (0..3).map(|node| sim.subscriber(node)).collect();
+    let subscribers: Vec<_> = (0..3).map(|daemon| sim.subscriber(daemon)).collect();
     let publisher = sim.publisher(0);
     let mut sent = 0;
     for now in 0..400 {
         if now == sigterm {
-            sim.nodes[0].handle_drain();
+            sim.daemons[0].handle_drain();
         }
         if now % 2 == 0 {
             publish(&mut sim, 0, publisher, 1, &message(format!("m{sent}")));
@@ -369,16 +369,16 @@ fn sigterm_comes(sigterm: u64, depth: u32, fanout: u32, burst: u32) -> Result<()
         .filter(|(_, code)| **code == 200)
         .map(|(n, _)| format!("m{n}"))
         .collect();
-    for (node, client) in subscribers.iter().enumerate() {
-        let frames = sim.client_frames(node, *client);
+    for (daemon, client) in subscribers.iter().enumerate() {
+        let frames = sim.client_frames(daemon, *client);
         let mut got = texts(&frames);
         got.sort_by_key(|text| text[1..].parse::<u32>().unwrap_or(u32::MAX));
-        if node == 0 {
+        if daemon == 0 {
             let gaps = delivered(&frames).iter().filter(|r| matches!(r, Record::Gap { .. })).count();
             prop_assert_eq!(gaps, 0);
         }
         let lost = accepted.iter().filter(|text| !got.contains(text)).count();
-        prop_assert_eq!(lost, 0, "daemon {}: {:?}", node, sim.nodes[node].gossip_stats());
+        prop_assert_eq!(lost, 0, "daemon {}: {:?}", daemon, sim.daemons[daemon].gossip_stats());
     }
     Ok(())
 }
@@ -418,9 +418,9 @@ fn m1_unread_answers_stay_within_the_budget() {
     let useless = || Frame::new(Flags::EVENT, AppProto::PUBSUB, TenantId(0), 9, Bytes::new());
     for _ in 0..400 {
         clients.iter().for_each(|client| sim.client_sends(0, *client, useless()));
-        assert!(sim.nodes[0].memory_used() <= 8 * MIB, "{}", sim.nodes[0].memory_used());
+        assert!(sim.daemons[0].memory_used() <= 8 * MIB, "{}", sim.daemons[0].memory_used());
     }
-    let full = sim.nodes[0].memory_utilization();
+    let full = sim.daemons[0].memory_utilization();
     let closed = sim.rejected_after(0, Reason::Overflow);
     assert!(closed > 0 && full >= 95, "{closed} closed, {full} %");
     sim.client_sends(0, reader, useless());
@@ -437,39 +437,39 @@ fn m1_sessions_without_a_stream_are_closed_when_memory_is_short() {
     let publisher = sim.publisher(0);
     let local = sim.client(0);
     let mut clock = sim.clock();
-    let node = &mut sim.nodes[0];
+    let daemon = &mut sim.daemons[0];
     let client = "spiffe://example.org/ns/a/client/app";
-    let connects = |node: &mut Node, n: u64, clock: Time| {
+    let connects = |daemon: &mut Daemon, n: u64, clock: Time| {
         let opening = NewSession { transport: Some(Transport::Quic), ..opening(client, None) };
-        let opened = node.handle_open(SessionId(1_000 + n), opening, clock.now);
+        let opened = daemon.handle_open(SessionId(1_000 + n), opening, clock.now);
         let hello = Frame::new(Flags::REQ, AppProto::CONTROL, TenantId(0), 1, json(&Hello::default()));
-        node.handle_frame(SessionId(1_000 + n), hello, None, clock);
-        opened && node.cx.sessions.get(SessionId(1_000 + n)).is_some_and(|state| state.rejection.is_none())
+        daemon.handle_frame(SessionId(1_000 + n), hello, None, clock);
+        opened && daemon.cx.sessions.get(SessionId(1_000 + n)).is_some_and(|state| state.rejection.is_none())
     };
-    let connected = (0..100).filter(|n| connects(node, *n, clock)).count();
+    let connected = (0..100).filter(|n| connects(daemon, *n, clock)).count();
     assert!((27..32).contains(&connected), "{connected}");
-    node.handle_reader_memory(2 * MIB);
-    assert!(node.memory_utilization() > 95);
+    daemon.handle_reader_memory(2 * MIB);
+    assert!(daemon.memory_utilization() > 95);
     clock.now = clock.now.after(2_000);
-    node.handle_timeout(clock);
+    daemon.handle_timeout(clock);
     assert!(
-        node.cx.sessions.iter().all(|(id, state)| !node.cx.sessions.is_closing(id) || state.rejection.is_some())
-            && !connects(node, 100, clock),
+        daemon.cx.sessions.iter().all(|(id, state)| !daemon.cx.sessions.is_closing(id) || state.rejection.is_some())
+            && !connects(daemon, 100, clock),
         "new sessions may be about to open a stream"
     );
     clock.now = clock.now.after(2_000);
-    assert!(connects(node, 101, clock), "the oldest is closed for the new session");
-    node.handle_timeout(clock);
+    assert!(connects(daemon, 101, clock), "the oldest is closed for the new session");
+    daemon.handle_timeout(clock);
     let gone: Vec<SessionId> =
-        node.cx.sessions.iter().map(|(id, _)| id).filter(|id| node.cx.sessions.is_closing(*id)).collect();
-    gone.into_iter().for_each(|id| node.handle_closed(id));
+        daemon.cx.sessions.iter().map(|(id, _)| id).filter(|id| daemon.cx.sessions.is_closing(*id)).collect();
+    gone.into_iter().for_each(|id| daemon.handle_closed(id));
     assert!(
-        (75..80).contains(&node.memory_utilization()),
+        (75..80).contains(&daemon.memory_utilization()),
         "no more are closed than necessary: {} %",
-        node.memory_utilization()
+        daemon.memory_utilization()
     );
     // Sessions that reserve little stay, although they are the oldest.
-    assert!([publisher, local, SessionId(1_101)].iter().all(|id| node.cx.sessions.get(*id).is_some()));
+    assert!([publisher, local, SessionId(1_101)].iter().all(|id| daemon.cx.sessions.get(*id).is_some()));
 }
 
 /// A subscriber that could get no message while memory was short gets it as soon as there is memory
@@ -480,12 +480,12 @@ fn a_message_is_delivered_when_memory_is_free_again() {
     sim.full_mesh();
     let subscriber = sim.subscriber(0);
     let publisher = sim.publisher(1);
-    sim.nodes[0].handle_reader_memory(1 << 40);
+    sim.daemons[0].handle_reader_memory(1 << 40);
     publish(&mut sim, 1, publisher, 1, &message("late"));
     sim.run(100);
     let received = |sim: &Sim| texts(&sim.client_frames(0, subscriber));
     assert_eq!(received(&sim), Vec::<String>::new());
-    sim.nodes[0].handle_reader_memory(0);
+    sim.daemons[0].handle_reader_memory(0);
     sim.run(3);
     assert_eq!(received(&sim), ["late"]);
     publish(&mut sim, 1, publisher, 2, &message("next"));

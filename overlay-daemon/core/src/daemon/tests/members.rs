@@ -7,25 +7,25 @@ use crate::members::LinkProblem::{AtCap, LatePings, MissesPings};
 use crate::members::{LinkProblem, LinkState, MemberStatus, MeshView, Trouble};
 
 /// Starts another process in place of a daemon.
-fn start(sim: &mut Sim, node: usize, name: &str, peers: &[usize]) {
+fn start(sim: &mut Sim, daemon: usize, name: &str, peers: &[usize]) {
     let peer = |n: &usize| Peer {
-        name: format!("node-{n}"),
+        name: format!("mesh-{n}"),
         address: sim::address(*n),
         identity: sim::identity(*n),
         transport: Transport::Tcp,
     };
     let peers = peers.iter().map(peer).collect();
     let peers = PeersConfig::new(name, peers);
-    let incarnation = Incarnation(1 + sim.elapsed_ms() + node as u64);
-    let config = sim.nodes[node].cx.config.clone();
-    sim.nodes[node] = Node::new(config, &peers, sim::identity(node), incarnation, sim.clock().now);
+    let incarnation = Incarnation(1 + sim.elapsed_ms() + daemon as u64);
+    let config = sim.daemons[daemon].cx.config.clone();
+    sim.daemons[daemon] = Daemon::new(config, &peers, sim::identity(daemon), incarnation, sim.clock().now);
 }
 
-/// A ring of five, in which node-0 has no link to node-2 and node-3. `prepare` runs before they connect.
+/// A ring of five, in which mesh-0 has no link to mesh-2 and mesh-3. `prepare` runs before they connect.
 fn ring(prepare: impl FnOnce(&mut Sim)) -> Sim {
     let mut sim = Sim::new(5);
     for n in 0..5 {
-        start(&mut sim, n, &format!("node-{n}"), &[(n + 1) % 5, (n + 4) % 5]);
+        start(&mut sim, n, &format!("mesh-{n}"), &[(n + 1) % 5, (n + 4) % 5]);
     }
     prepare(&mut sim);
     for n in 0..5 {
@@ -35,34 +35,34 @@ fn ring(prepare: impl FnOnce(&mut Sim)) -> Sim {
     sim
 }
 
-fn ask(sim: &mut Sim, node: usize, principal: Principal, grant: Grant) -> Frame {
-    let client = sim.client_as(node, principal, &Hello::default());
+fn ask(sim: &mut Sim, daemon: usize, principal: Principal, grant: Grant) -> Frame {
+    let client = sim.client_as(daemon, principal, &Hello::default());
     let start =
         Frame::new(Flags::REQ | Flags::START, AppProto::ADMIN, TenantId(0), 3, json(&LaterOperation::Members {}));
-    sim.client_starts(node, client, start, Some(grant));
+    sim.client_starts(daemon, client, start, Some(grant));
     sim.run(2);
-    sim.client_frames(node, client).remove(1)
+    sim.client_frames(daemon, client).remove(1)
 }
 
-fn view(sim: &mut Sim, node: usize) -> MeshView {
-    serde_json::from_slice(&ask(sim, node, Principal::Local, sim.grant()).payload).unwrap()
+fn view(sim: &mut Sim, daemon: usize) -> MeshView {
+    serde_json::from_slice(&ask(sim, daemon, Principal::Local, sim.grant()).payload).unwrap()
 }
 
-/// The links that node-0 shows in this way, such as "2>3".
+/// The links that mesh-0 shows in this way, such as "2>3".
 fn links(sim: &mut Sim, state: LinkState, problems: &[LinkProblem]) -> Vec<String> {
     let mut found = Vec::new();
     for member in view(sim, 0).members {
         for link in member.peers.iter().filter(|link| link.state == state && link.problems.as_deref() == Some(problems))
         {
             let ends = [&member.name, &link.peer].map(|end| end.name.clone().unwrap());
-            found.push(ends.join(">").replace("node-", ""));
+            found.push(ends.join(">").replace("mesh-", ""));
         }
     }
     found
 }
 
-fn logged(sim: &mut Sim, node: usize, part: &str) -> Vec<String> {
-    sim.take_log(node).into_iter().filter(|line| line.contains(part)).collect()
+fn logged(sim: &mut Sim, daemon: usize, part: &str) -> Vec<String> {
+    sim.take_log(daemon).into_iter().filter(|line| line.contains(part)).collect()
 }
 
 #[test]
@@ -107,14 +107,14 @@ fn a_daemon_says_that_it_is_not_current() {
 #[test]
 fn a_link_that_is_up_shows_no_error_of_a_late_dial() {
     let mut sim = ring(|_| {});
-    sim.nodes[0].handle_dial_failed(PeerIndex(0), &"cannot connect: timed out".into());
+    sim.daemons[0].handle_dial_failed(PeerIndex(0), &"cannot connect: timed out".into());
     let own: Vec<_> = view(&mut sim, 0).links.into_iter().map(|link| (link.state, link.error)).collect();
     assert_eq!(own, [(LinkState::Up, None), (LinkState::Up, None)]);
 }
 
 #[test]
 fn a_peer_that_has_never_run_is_named_everywhere() {
-    let mut sim = ring(|sim| start(sim, 2, "node-2", &[1, 3, 9]));
+    let mut sim = ring(|sim| start(sim, 2, "mesh-2", &[1, 3, 9]));
     assert_eq!(links(&mut sim, LinkState::Down, &[]), ["2>9"]);
     let absent = view(&mut sim, 0).members.remove(5);
     assert_eq!((absent.status, absent.lagging), (MemberStatus::Unreachable, None));
@@ -142,10 +142,10 @@ fn a_link_with_late_or_missed_pings_is_shown_until_it_has_recovered() {
     assert_eq!(links(&mut sim, LinkState::Up, &[]).len(), 10);
 }
 
-fn offer(sim: &mut Sim, node: usize, per_second: u64, seconds: u64) {
-    let client = sim.publisher(node);
+fn offer(sim: &mut Sim, daemon: usize, per_second: u64, seconds: u64) {
+    let client = sim.publisher(daemon);
     for _ in 0..per_second * seconds {
-        publish(sim, node, client, 3, &message(vec![0; 1_000]));
+        publish(sim, daemon, client, 3, &message(vec![0; 1_000]));
         sim.run(1_000 / per_second);
     }
 }
@@ -166,7 +166,7 @@ fn a_low_cap_is_shown_and_lasting_throttling_is_logged_once() {
     offer(&mut sim, 2, 100, 30);
     assert!(links(&mut sim, LinkState::Up, &[AtCap]).contains(&"2>3".to_owned()));
     assert_eq!(view(&mut sim, 0).members[2].throttling, Some(true));
-    let status: serde_json::Value = serde_json::from_slice(&sim.nodes[2].report(sim.clock().now)).unwrap();
+    let status: serde_json::Value = serde_json::from_slice(&sim.daemons[2].report(sim.clock().now)).unwrap();
     assert_eq!(status["throttling"]["reason"], "links");
     assert!(logged(&mut sim, 2, "throttling").is_empty());
 
@@ -181,7 +181,7 @@ fn a_low_cap_is_shown_and_lasting_throttling_is_logged_once() {
 fn a_full_cap_is_reported_although_nothing_is_rejected() {
     let mut sim = ring(|sim| sim.configure(|config| config.gossip.burst_frames = 21));
     offer(&mut sim, 2, 20, 70);
-    let overload = sim.nodes[2].overload();
+    let overload = sim.daemons[2].overload();
     assert!(overload.cap_utilization >= 0.9, "{overload:?}");
     assert_eq!((overload.gossip_time, overload.requests_time), (1.0, 0.0));
     assert_eq!(logged(&mut sim, 2, "throttling"), ["throttling: Some(Links)"]);
@@ -190,17 +190,17 @@ fn a_full_cap_is_reported_although_nothing_is_rejected() {
     sim.cut(1, 2);
     sim.cut(2, 3);
     sim.run(75_000);
-    assert_eq!(sim.nodes[2].overload(), Overload::default());
+    assert_eq!(sim.daemons[2].overload(), Overload::default());
 }
 
 #[test]
 #[ignore = "takes long: tests/run cores"]
 fn only_a_name_that_stays_duplicate_is_a_warning() {
     let mut sim = ring(|_| {});
-    let memory = sim.nodes[0].members.directory.memory();
+    let memory = sim.daemons[0].members.directory.memory();
     // A crash loop. The peers keep each old session until it times out.
     for _ in 0..20 {
-        start(&mut sim, 2, "node-2", &[1, 3]);
+        start(&mut sim, 2, "mesh-2", &[1, 3]);
         sim.dial(2, 1);
         sim.dial(2, 3);
         sim.run(2_000);
@@ -208,12 +208,12 @@ fn only_a_name_that_stays_duplicate_is_a_warning() {
     assert!(view(&mut sim, 0).members.len() > 5, "the processes overlap");
     sim.run(120_000);
     assert!(logged(&mut sim, 0, "twice").is_empty());
-    assert_eq!(sim.nodes[0].members.directory.memory(), memory, "the old processes are forgotten");
+    assert_eq!(sim.daemons[0].members.directory.memory(), memory, "the old processes are forgotten");
 
-    let mut sim = ring(|sim| start(sim, 3, "node-1", &[2, 4]));
+    let mut sim = ring(|sim| start(sim, 3, "mesh-1", &[2, 4]));
     sim.run(90_000);
-    for node in 0..5 {
-        assert_eq!(logged(&mut sim, node, "twice"), ["node-1 runs twice"]);
+    for daemon in 0..5 {
+        assert_eq!(logged(&mut sim, daemon, "twice"), ["mesh-1 runs twice"]);
     }
     assert_eq!(view(&mut sim, 0).members.iter().filter(|member| member.duplicate).count(), 2);
 }
@@ -221,8 +221,8 @@ fn only_a_name_that_stays_duplicate_is_a_warning() {
 #[test]
 fn zones_are_shown_even_after_a_loss() {
     let mut sim = ring(|sim| {
-        sim.nodes[0].set_zone("a".to_owned());
-        sim.nodes[2].set_zone("b".to_owned());
+        sim.daemons[0].set_zone("a".to_owned());
+        sim.daemons[2].set_zone("b".to_owned());
     });
     let zones = |view: MeshView| Vec::from_iter(view.members.into_iter().filter_map(|member| member.zone));
     assert_eq!(zones(view(&mut sim, 0)), ["a", "b"]);

@@ -44,15 +44,15 @@ fn published_bytes_are_recent_for_half_a_minute_and_exclude_rejected_messages() 
         publish(&mut sim, 0, client, 3, &record);
     }
     let volume = Volume { bytes: 70_005, messages: 2 };
-    assert_eq!(sim.nodes[0].application_stats().next().unwrap().published, volume);
+    assert_eq!(sim.daemons[0].application_stats().next().unwrap().published, volume);
     for (later_ms, recent) in [(0, volume), (30_000, volume), (60_000, Volume::default())] {
-        let report = sim.nodes[0].report(sim.clock().now.after(later_ms));
+        let report = sim.daemons[0].report(sim.clock().now.after(later_ms));
         let report: serde_json::Value = serde_json::from_slice(&report).unwrap();
         assert_eq!(report["sessions"][0]["published"], serde_json::json!(volume));
         assert_eq!(report["sessions"][0]["recently_published"], serde_json::json!(recent));
     }
     sim.run(20_000);
-    assert_eq!(sim.nodes[0].overload(), Overload { requests_time: 10.0 / 60.0, ..Overload::default() });
+    assert_eq!(sim.daemons[0].overload(), Overload { requests_time: 10.0 / 60.0, ..Overload::default() });
 }
 
 /// P-2.

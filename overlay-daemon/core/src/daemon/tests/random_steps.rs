@@ -12,21 +12,21 @@ use super::*;
 #[derive(Clone, Debug)]
 enum Step {
     /// A client publishes `size` bytes, compressed if `comp`, asking for the window if `ack`.
-    Publish { node: usize, size: usize, comp: bool, ack: bool },
+    Publish { daemon: usize, size: usize, comp: bool, ack: bool },
     /// A client sends any frame.
-    Client { node: usize, frame: Frame, granted: bool },
+    Client { daemon: usize, frame: Frame, granted: bool },
     /// A frame that is illegal in every state arrives on the session between the daemons.
-    Illegal { node: usize, frame: Frame },
+    Illegal { daemon: usize, frame: Frame },
     /// Write shedding changes.
-    Shed { node: usize, shedding: Shedding },
+    Shed { daemon: usize, shedding: Shedding },
     /// The session between the daemons breaks, and one of them dials again.
-    Redial { node: usize },
+    Redial { daemon: usize },
     /// Bytes that are not a frame arrive on the session between the daemons.
-    CorruptLink { node: usize, status: Status },
+    CorruptLink { daemon: usize, status: Status },
     /// The same on a client's session, which then reads on or not. Another client connects.
-    CorruptClient { node: usize, status: Status, stalled: bool },
+    CorruptClient { daemon: usize, status: Status, stalled: bool },
     /// A client disconnects, and another one connects.
-    Disconnect { node: usize },
+    Disconnect { daemon: usize },
     /// Time passes.
     Run(u64),
 }
@@ -35,17 +35,17 @@ enum Step {
 #[derive(Clone, Copy, Debug)]
 enum Ending {
     /// A daemon stops, with or without draining first.
-    Stop { node: usize, drain: bool },
+    Stop { daemon: usize, drain: bool },
     /// A daemon gets invalid bytes from the other one.
-    Corrupt { node: usize },
+    Corrupt { daemon: usize },
     /// Nothing arrives between the daemons any more, and no client sends anything.
     Silence,
 }
 
 fn endings() -> impl Strategy<Value = Ending> {
     prop_oneof![
-        2 => (0..2_usize, any::<bool>()).prop_map(|(node, drain)| Ending::Stop { node, drain }),
-        1 => (0..2_usize).prop_map(|node| Ending::Corrupt { node }),
+        2 => (0..2_usize, any::<bool>()).prop_map(|(daemon, drain)| Ending::Stop { daemon, drain }),
+        1 => (0..2_usize).prop_map(|daemon| Ending::Corrupt { daemon }),
         1 => Just(Ending::Silence),
     ]
 }
@@ -91,15 +91,15 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let shedding = prop::sample::select(vec![Shedding::Off, Shedding::ForLoad]);
     let step = prop_oneof![
         4 => (0..2_usize, sizes, any::<bool>(), any::<bool>())
-            .prop_map(|(node, size, comp, ack)| Step::Publish { node, size, comp, ack }),
-        4 => (0..2_usize, frames(), any::<bool>()).prop_map(|(node, frame, granted)| Step::Client { node, frame, granted }),
-        2 => (0..2_usize, illegal()).prop_map(|(node, frame)| Step::Illegal { node, frame }),
-        1 => (0..2_usize, shedding).prop_map(|(node, shedding)| Step::Shed { node, shedding }),
-        1 => (0..2_usize).prop_map(|node| Step::Redial { node }),
-        1 => (0..2_usize, status()).prop_map(|(node, status)| Step::CorruptLink { node, status }),
+            .prop_map(|(daemon, size, comp, ack)| Step::Publish { daemon, size, comp, ack }),
+        4 => (0..2_usize, frames(), any::<bool>()).prop_map(|(daemon, frame, granted)| Step::Client { daemon, frame, granted }),
+        2 => (0..2_usize, illegal()).prop_map(|(daemon, frame)| Step::Illegal { daemon, frame }),
+        1 => (0..2_usize, shedding).prop_map(|(daemon, shedding)| Step::Shed { daemon, shedding }),
+        1 => (0..2_usize).prop_map(|daemon| Step::Redial { daemon }),
+        1 => (0..2_usize, status()).prop_map(|(daemon, status)| Step::CorruptLink { daemon, status }),
         1 => (0..2_usize, status(), any::<bool>())
-            .prop_map(|(node, status, stalled)| Step::CorruptClient { node, status, stalled }),
-        1 => (0..2_usize).prop_map(|node| Step::Disconnect { node }),
+            .prop_map(|(daemon, status, stalled)| Step::CorruptClient { daemon, status, stalled }),
+        1 => (0..2_usize).prop_map(|daemon| Step::Disconnect { daemon }),
         4 => (0..400_u64).prop_map(Step::Run),
     ];
     prop::collection::vec(step, 1..60)
@@ -150,52 +150,52 @@ fn delivered_ids(frames: &[Frame]) -> (Vec<MessageId>, usize, usize) {
 
 fn apply(sim: &mut Sim, step: Step, n: usize, publishers: &[SessionId; 2], hostile: &mut [SessionId; 2]) {
     match step {
-        Step::Publish { node, size, comp, ack } => {
+        Step::Publish { daemon, size, comp, ack } => {
             for frame in frames_of(size, n, comp, ack) {
-                sim.client_sends(node, publishers[node], frame);
+                sim.client_sends(daemon, publishers[daemon], frame);
             }
         }
-        Step::Client { node, frame, granted } => {
+        Step::Client { daemon, frame, granted } => {
             let grant = granted.then(|| sim.grant());
-            sim.client_sends_frame(node, hostile[node], frame, grant);
+            sim.client_sends_frame(daemon, hostile[daemon], frame, grant);
         }
-        Step::Illegal { node, frame } => {
-            if let Some(session) = link(sim, node) {
-                sim.client_sends_frame(node, session, frame, None);
+        Step::Illegal { daemon, frame } => {
+            if let Some(session) = link(sim, daemon) {
+                sim.client_sends_frame(daemon, session, frame, None);
             }
         }
-        Step::Shed { node, shedding } => sim.nodes[node].handle_readiness(ReadinessReport::default(), shedding),
-        Step::Redial { node } => {
+        Step::Shed { daemon, shedding } => sim.daemons[daemon].handle_readiness(ReadinessReport::default(), shedding),
+        Step::Redial { daemon } => {
             sim.cut(0, 1);
-            sim.dial(node, 1 - node);
+            sim.dial(daemon, 1 - daemon);
         }
-        Step::CorruptLink { node, status } => {
-            if let Some(session) = link(sim, node) {
-                sim.send_invalid_bytes(node, session, status);
+        Step::CorruptLink { daemon, status } => {
+            if let Some(session) = link(sim, daemon) {
+                sim.send_invalid_bytes(daemon, session, status);
             }
         }
-        Step::CorruptClient { node, status, stalled } => {
-            sim.stall(node, hostile[node], stalled);
-            sim.send_invalid_bytes(node, hostile[node], status);
-            hostile[node] = sim.client(node);
+        Step::CorruptClient { daemon, status, stalled } => {
+            sim.stall(daemon, hostile[daemon], stalled);
+            sim.send_invalid_bytes(daemon, hostile[daemon], status);
+            hostile[daemon] = sim.client(daemon);
         }
-        Step::Disconnect { node } => {
-            sim.disconnect(node, hostile[node]);
-            hostile[node] = sim.client(node);
+        Step::Disconnect { daemon } => {
+            sim.disconnect(daemon, hostile[daemon]);
+            hostile[daemon] = sim.client(daemon);
         }
         Step::Run(ms) => sim.run(ms),
     }
 }
 
 /// A daemon's session with the other one.
-fn link(sim: &Sim, node: usize) -> Option<SessionId> {
-    sim.nodes[node].cx.sessions.linked().first().copied()
+fn link(sim: &Sim, daemon: usize) -> Option<SessionId> {
+    sim.daemons[daemon].cx.sessions.linked().first().copied()
 }
 
 /// Lets time pass. A daemon without a peer dials it, as the shell does.
 fn reconnect(sim: &mut Sim, seconds: u64) {
     for _ in 0..seconds {
-        if let Some(alone) = (0..2).find(|node| link(sim, *node).is_none()) {
+        if let Some(alone) = (0..2).find(|daemon| link(sim, *daemon).is_none()) {
             sim.dial(alone, 1 - alone);
         }
         sim.run(1_000);
@@ -205,27 +205,27 @@ fn reconnect(sim: &mut Sim, seconds: u64) {
 /// Ends the simulation. A daemon that stopped has no sessions left at once.
 fn end(sim: &mut Sim, ending: Ending) {
     match ending {
-        Ending::Stop { node, drain } => {
+        Ending::Stop { daemon, drain } => {
             if drain {
-                sim.nodes[node].handle_drain();
+                sim.daemons[daemon].handle_drain();
                 sim.run(1_000);
             }
-            sim.nodes[node].handle_shutdown();
+            sim.daemons[daemon].handle_shutdown();
             sim.run(1);
             assert!(
-                !sim.nodes[node].has_sessions(),
+                !sim.daemons[daemon].has_sessions(),
                 "{} sessions outlive their daemon",
-                sim.nodes[node].cx.sessions.len()
+                sim.daemons[daemon].cx.sessions.len()
             );
         }
-        Ending::Corrupt { node } => {
-            let session = link(sim, node).unwrap();
-            sim.send_invalid_bytes(node, session, Status::BadRequest);
+        Ending::Corrupt { daemon } => {
+            let session = link(sim, daemon).unwrap();
+            sim.send_invalid_bytes(daemon, session, Status::BadRequest);
         }
         Ending::Silence => sim.blackhole(0, 1),
     }
     // A ping is sent after a third of the timeout, and its answer may take as long again.
-    sim.run(sim.nodes[0].cx.config.idle_timeout_ms(None) * 3 / 2);
+    sim.run(sim.daemons[0].cx.config.idle_timeout_ms(None) * 3 / 2);
 }
 
 proptest! {
@@ -245,37 +245,37 @@ proptest! {
         let mut hostile = [sim.client(0), sim.client(1)];
         let mut published = [0, 0];
         for (n, step) in steps.into_iter().enumerate() {
-            if let Step::Publish { node, .. } = &step {
-                published[*node] += 1;
+            if let Step::Publish { daemon, .. } = &step {
+                published[*daemon] += 1;
             }
             apply(&mut sim, step, n, &publishers, &mut hostile);
         }
-        sim.nodes.iter_mut().for_each(|node| node.handle_readiness(ReadinessReport::default(), Shedding::Off));
+        sim.daemons.iter_mut().for_each(|daemon| daemon.handle_readiness(ReadinessReport::default(), Shedding::Off));
         reconnect(&mut sim, 12);
 
         let mut accepted = BTreeSet::new();
-        for (node, publisher) in publishers.into_iter().enumerate() {
-            let frames = sim.client_frames(node, publisher);
+        for (daemon, publisher) in publishers.into_iter().enumerate() {
+            let frames = sim.client_frames(daemon, publisher);
             let answers: Vec<&Frame> = frames[1..].iter().filter(|frame| frame.code != 206).collect();
             // A stream whose message no peer confirmed is closed.
             let is_closed = answers.last().is_some_and(|frame| frame.flags.has(Flags::END));
-            prop_assert!(answers.len() == published[node] || is_closed, "one response per message");
+            prop_assert!(answers.len() == published[daemon] || is_closed, "one response per message");
             let accepted_answers = answers.iter().filter(|frame| frame.code == 200);
             accepted.extend(accepted_answers.map(|frame| MessageId(frame.payload[..].try_into().unwrap())));
         }
-        for (node, subscriber) in subscribers.into_iter().enumerate() {
-            let (ids, expected_chunks, chunks) = delivered_ids(&sim.client_frames(node, subscriber));
+        for (daemon, subscriber) in subscribers.into_iter().enumerate() {
+            let (ids, expected_chunks, chunks) = delivered_ids(&sim.client_frames(daemon, subscriber));
             let distinct: BTreeSet<MessageId> = ids.iter().copied().collect();
-            prop_assert!(accepted.is_subset(&distinct), "daemon {} lost {} of {}", node, accepted.difference(&distinct).count(), accepted.len());
+            prop_assert!(accepted.is_subset(&distinct), "daemon {} lost {} of {}", daemon, accepted.difference(&distinct).count(), accepted.len());
             prop_assert_eq!((distinct.len(), chunks), (ids.len(), expected_chunks), "each once, and complete");
         }
 
         prop_assert_eq!(sim.open_after_invalid_bytes(), 0, "sessions with invalid bytes are closed");
         sim.half_open = half_open;
         end(&mut sim, ending);
-        for node in &sim.nodes {
-            prop_assert!(!node.has_sessions() && node.cx.sessions.link_count() == 0 && node.streams.subscriptions.topics.is_empty());
-            prop_assert_eq!(node.cx.sessions.requests_in_flight(), 0);
+        for daemon in &sim.daemons {
+            prop_assert!(!daemon.has_sessions() && daemon.cx.sessions.link_count() == 0 && daemon.streams.subscriptions.topics.is_empty());
+            prop_assert_eq!(daemon.cx.sessions.requests_in_flight(), 0);
         }
     }
 }

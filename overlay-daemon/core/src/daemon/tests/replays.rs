@@ -37,7 +37,7 @@ fn a_replay_takes_turns_with_other_sessions_and_waits_for_no_timer() {
         turns += 1;
         assert_eq!(texts(&sim.client_frames(0, bystander)).len(), turns);
     }
-    assert!(turns >= 8, "the replay has kept the node to itself: it took {turns} turns");
+    assert!(turns >= 8, "the replay has kept the daemon to itself: it took {turns} turns");
     sim.take_turn(0);
-    assert!(sim.nodes[0].poll_timeout() > Some(sim.clock().now), "the node never rests");
+    assert!(sim.daemons[0].poll_timeout() > Some(sim.clock().now), "the daemon never rests");
 }

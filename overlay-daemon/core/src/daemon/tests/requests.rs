@@ -105,7 +105,7 @@ fn whole_window(name: ObjectName) -> Bytes {
 }
 
 fn in_flight(sim: &Sim) -> u32 {
-    sim.nodes[0].requests_in_flight().iter().sum()
+    sim.daemons[0].requests_in_flight().iter().sum()
 }
 
 fn with_one_slot() -> Sim {
@@ -146,7 +146,7 @@ fn a_stalled_write_is_overload_and_keeps_out_only_other_writes() {
     ];
     sim.run(2_000);
     assert_eq!(clients.map(|client| client.result(&sim)), [Some(429), Some(429), None, Some(200)]);
-    assert_eq!((in_flight(&sim), sim.nodes[0].queue_utilization()), (1, 100));
+    assert_eq!((in_flight(&sim), sim.daemons[0].queue_utilization()), (1, 100));
 
     sim.run(2_000);
     assert_eq!((stalled.result(&sim), in_flight(&sim)), (Some(503), 0));
@@ -170,12 +170,12 @@ fn a_slow_write_gives_its_slot_back_and_is_not_refused_later() {
     assert_eq!(in_flight(&sim), 1);
     for _ in 0..30 {
         sim.run(100);
-        assert_eq!(sim.nodes[0].queue_utilization(), 0);
+        assert_eq!(sim.daemons[0].queue_utilization(), 0);
     }
     assert_eq!(in_flight(&sim), 0);
 
     begin_write(&mut sim, batch(Kind::Bytes, "takes the slot", b""));
-    sim.nodes[0].handle_readiness(ReadinessReport::default(), Shedding::ForLoad);
+    sim.daemons[0].handle_readiness(ReadinessReport::default(), Shedding::ForLoad);
     slow.send(&mut sim, batch(Kind::Bytes, "b", b""));
     slow.commit(&mut sim);
     assert_eq!(slow.result(&sim), Some(200));
@@ -186,20 +186,20 @@ fn an_object_that_waits_for_its_second_copy_is_overload_only_without_progress() 
     let mut sim = with_one_slot();
     put(&mut sim);
     for sent_bytes in 1..10 {
-        sim.nodes[0]
-            .handle_object_commands(Vec::new(), crate::transfer::ObjectStats { sent_bytes, ..Default::default() });
+        sim.daemons[0]
+            .handle_object_commands(Vec::new(), crate::objects::ObjectStats { sent_bytes, ..Default::default() });
         sim.run(500);
-        assert_eq!((in_flight(&sim), sim.nodes[0].queue_utilization()), (1, 0));
+        assert_eq!((in_flight(&sim), sim.daemons[0].queue_utilization()), (1, 0));
     }
     sim.run(3_000);
-    assert_eq!(sim.nodes[0].queue_utilization(), 100);
+    assert_eq!(sim.daemons[0].queue_utilization(), 100);
 }
 
 #[test]
 fn a_deletion_is_shed_unless_memory_is_the_reason() {
     for (shedding, deletion_code) in [(Shedding::ForMemory, 200), (Shedding::ForLoad, 503)] {
         let mut sim = with_one_slot();
-        sim.nodes[0].handle_readiness(ReadinessReport::default(), shedding);
+        sim.daemons[0].handle_readiness(ReadinessReport::default(), shedding);
         assert_eq!(write(&mut sim, Kind::Bytes, "a").result(&sim), Some(503));
         assert_eq!(write(&mut sim, Kind::Deleted, "a").result(&sim), Some(deletion_code));
     }
@@ -233,14 +233,14 @@ fn the_requests_of_a_session_end_with_it() {
 #[test]
 fn peers_count_the_same_frames_of_values() {
     let mut sim = with_one_slot();
-    let before = sim.nodes[0].gossip_frames();
+    let before = sim.daemons[0].gossip_frames();
     for number in 0..10 {
         write(&mut sim, Kind::Bytes, &number.to_string());
     }
     sim.run(3_000);
-    let after = sim.nodes[0].gossip_frames();
+    let after = sim.daemons[0].gossip_frames();
     assert!(after.sent >= before.sent + 10 && after.received >= before.received + 10, "{before:?} {after:?}");
-    assert_eq!(sim.nodes[1].gossip_frames(), GossipFrames { sent: after.received, received: after.sent });
+    assert_eq!(sim.daemons[1].gossip_frames(), GossipFrames { sent: after.received, received: after.sent });
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn slow_readers_of_an_object_wait_and_cause_no_shedding() {
     for reader in &readers {
         sim.stall(0, reader.session, true);
         reader.send(&mut sim, whole_window(name));
-        assert!(sim.nodes[0].memory_utilization() < 80);
+        assert!(sim.daemons[0].memory_utilization() < 80);
     }
     assert_eq!(write(&mut sim, Kind::Bytes, "a").result(&sim), Some(200));
 
@@ -271,7 +271,7 @@ fn an_object_can_be_read_beside_a_slow_reader_while_memory_is_too_short_for_writ
     let slow = begin_get(&mut sim, name);
     sim.stall(0, slow.session, true);
     slow.send(&mut sim, whole_window(name));
-    sim.nodes[0].handle_reader_memory(5 * MIB + MIB / 4);
+    sim.daemons[0].handle_reader_memory(5 * MIB + MIB / 4);
     assert_eq!(write(&mut sim, Kind::Bytes, "a").result(&sim), Some(503));
     let reader = begin_get(&mut sim, name);
     reader.send(&mut sim, whole_window(name));
@@ -284,7 +284,7 @@ fn an_upload_goes_on_while_writes_are_shed_and_fails_before_reads_do() {
     let mut sim = with_small_budget();
     let client = Client::open(&mut sim, AppProto::OBJECTS, json(&Operation::Put(Put::default())));
     for (percent, result) in [(85, None), (92, Some(503))] {
-        sim.nodes[0].handle_reader_memory(8 * MIB / 100 * percent);
+        sim.daemons[0].handle_reader_memory(8 * MIB / 100 * percent);
         client.send(&mut sim, ObjectRecord::Data(vec![7; PIECE_BYTES as usize].into()).encode());
         assert_eq!(client.result(&sim), result);
     }
@@ -309,7 +309,7 @@ fn first_reads_of_keys_count_in_the_metrics_and_not_against_the_rate() {
         client.send(&mut sim, format!("\0\0\0\0\0\0\0\0+key{number}\n").into());
     }
     assert_eq!((client.result(&sim), sim.latencies_ms(0, Route::ValueRead).len()), (None, 10));
-    assert_eq!(sim.nodes[0].application_stats().map(|stats| stats.requests).sum::<u64>(), 11);
+    assert_eq!(sim.daemons[0].application_stats().map(|stats| stats.requests).sum::<u64>(), 11);
 }
 
 #[test]
@@ -335,6 +335,6 @@ fn unread_values_cause_no_shedding() {
     for number in 0..150 {
         client.start(&mut sim, 5 + 2 * number, read("large"));
     }
-    assert!(sim.nodes[0].memory_utilization() < 80);
+    assert!(sim.daemons[0].memory_utilization() < 80);
     assert!(sim.rejected_after(0, Reason::Quota) > 0);
 }

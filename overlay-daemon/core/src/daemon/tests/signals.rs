@@ -28,11 +28,11 @@ fn messages_behind_one_that_met_the_quota_do_not_count_as_degraded() {
 fn shedding_counts_as_degraded_and_a_drain_does_not() {
     let mut sim = Sim::new(1);
     let publisher = sim.publisher(0);
-    sim.nodes[0].handle_readiness(ReadinessReport::default(), Shedding::ForLoad);
+    sim.daemons[0].handle_readiness(ReadinessReport::default(), Shedding::ForLoad);
     publish(&mut sim, 0, publisher, 3, &message("shed"));
     assert_eq!(sim.rejected_after(0, Reason::Degraded), 1);
 
-    sim.nodes[0].handle_drain();
+    sim.daemons[0].handle_drain();
     publish(&mut sim, 0, publisher, 3, &message("late"));
     assert_eq!(sim.rejected_after(0, Reason::Degraded), 1);
     assert_eq!(codes(&sim, publisher), [200, 503, 503]);
@@ -58,11 +58,11 @@ fn an_idle_client_that_waits_for_nothing_is_closed_without_a_timeout() {
     sim.client(0);
     sim.publisher(0);
     sim.run(20_000);
-    assert_eq!((sim.nodes[0].cx.sessions.len(), sim.rejected(0, Reason::Timeout)), (0, 0));
+    assert_eq!((sim.daemons[0].cx.sessions.len(), sim.rejected(0, Reason::Timeout)), (0, 0));
 
     sim.subscriber(0);
     sim.run(20_000);
-    assert_eq!((sim.nodes[0].cx.sessions.len(), sim.rejected(0, Reason::Timeout)), (0, 1));
+    assert_eq!((sim.daemons[0].cx.sessions.len(), sim.rejected(0, Reason::Timeout)), (0, 1));
 }
 
 /// Two daemons that allow four requests in flight, and a publisher at the first.
@@ -83,8 +83,8 @@ fn requests_in_flight_are_pressure_only_if_they_get_no_answers() {
         for _ in 0..4 {
             publish(&mut sim, 0, publisher, 3, &message("answered"));
         }
-        assert_eq!(sim.nodes[0].cx.sessions.requests_in_flight(), 4);
-        assert!(sim.nodes[0].queue_utilization() < 25, "a request counts as pressure");
+        assert_eq!(sim.daemons[0].cx.sessions.requests_in_flight(), 4);
+        assert!(sim.daemons[0].queue_utilization() < 25, "a request counts as pressure");
         sim.run(50);
     }
 
@@ -94,7 +94,7 @@ fn requests_in_flight_are_pressure_only_if_they_get_no_answers() {
     // From now on each request counts at once, so that no threshold is skipped.
     for percent in [50, 75, 100] {
         publish(&mut sim, 0, publisher, 3, &message("stuck"));
-        assert_eq!(sim.nodes[0].queue_utilization(), percent);
+        assert_eq!(sim.daemons[0].queue_utilization(), percent);
     }
 }
 
@@ -109,9 +109,9 @@ fn clients_that_use_up_the_quota_do_not_keep_a_peer_from_renewing() {
         }
         sim.run(100);
     }
-    assert_eq!(sim.nodes[0].cx.sessions.requests_in_flight(), 4);
+    assert_eq!(sim.daemons[0].cx.sessions.requests_in_flight(), 4);
     sim.take_log(1);
-    sim.nodes[1].handle_token(PeerToken("renewed".into()));
+    sim.daemons[1].handle_token(PeerToken("renewed".into()));
     sim.run(100);
     assert_eq!(sim.take_log(1), Vec::<String>::new());
 }
@@ -122,8 +122,8 @@ fn a_daemon_that_drains_lets_a_peer_renew() {
     sim.full_mesh();
     sim.run(100);
     sim.take_log(1);
-    sim.nodes[0].handle_drain();
-    sim.nodes[1].handle_token(PeerToken("renewed".into()));
+    sim.daemons[0].handle_drain();
+    sim.daemons[1].handle_token(PeerToken("renewed".into()));
     sim.run(100);
     assert_eq!(sim.take_log(1), Vec::<String>::new());
 }

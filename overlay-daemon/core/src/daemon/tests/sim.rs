@@ -19,12 +19,12 @@ pub(super) const SIGNED_BY: SignedBy = SignedBy { key: TokenKey([7; 32]), genera
 /// One end of a wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct End {
-    node: usize,
+    daemon: usize,
     session: SessionId,
 }
 
 pub(super) struct Sim {
-    pub(super) nodes: Vec<Node>,
+    pub(super) daemons: Vec<Daemon>,
     now: u64,
     next: u64,
     wires: BTreeMap<End, End>,
@@ -45,7 +45,7 @@ pub(super) struct Sim {
     rejected: BTreeMap<(usize, Reason), u64>,
     latencies_ms: BTreeMap<(usize, Route), Vec<u64>>,
     /// The first daemon's engine of objects, if a test has started it.
-    object_engine: Option<crate::transfer::Engine>,
+    object_engine: Option<crate::objects::Engine>,
     /// What each daemon has logged of its peers.
     peer_logs: BTreeMap<usize, Vec<String>>,
     /// Whether the tokens of peers are rejected.
@@ -58,21 +58,21 @@ pub(super) struct Sim {
     pub(super) peer_tenants: Vec<TenantId>,
 }
 
-pub(super) fn identity(node: usize) -> SpiffeId {
-    format!("spiffe://example.org/ns/a/overlaynode/mesh/pod/node-{node}").parse().unwrap()
+pub(super) fn identity(daemon: usize) -> SpiffeId {
+    format!("spiffe://example.org/ns/a/overlaynode/mesh/pod/mesh-{daemon}").parse().unwrap()
 }
 
-pub(super) fn address(node: usize) -> String {
-    format!("node-{node}:1")
+pub(super) fn address(daemon: usize) -> String {
+    format!("mesh-{daemon}:1")
 }
 
 impl Sim {
-    pub(super) fn new(nodes: usize) -> Self {
-        Self::with(nodes, |_| {})
+    pub(super) fn new(daemons: usize) -> Self {
+        Self::with(daemons, |_| {})
     }
 
     pub(super) fn with(count: usize, change: impl Fn(&mut DaemonConfig)) -> Self {
-        let nodes = (0..count).map(|n| {
+        let daemons = (0..count).map(|n| {
             let any = "127.0.0.1:1".parse().unwrap();
             let tls = Tls {
                 certificate: "c".into(),
@@ -86,17 +86,17 @@ impl Sim {
             let others = (0..count).filter(|other| *other != n);
             let peers = others
                 .map(|p| Peer {
-                    name: format!("node-{p}"),
+                    name: format!("mesh-{p}"),
                     address: address(p),
                     identity: identity(p),
                     transport: Transport::Tcp,
                 })
                 .collect();
-            let peers = PeersConfig::new(format!("node-{n}"), peers);
-            Node::new(config, &peers, identity(n), Incarnation(n as u64 + 1), START)
+            let peers = PeersConfig::new(format!("mesh-{n}"), peers);
+            Daemon::new(config, &peers, identity(n), Incarnation(n as u64 + 1), START)
         });
         Self {
-            nodes: nodes.collect(),
+            daemons: daemons.collect(),
             now: START.0,
             next: 1,
             wires: BTreeMap::new(),
@@ -122,10 +122,10 @@ impl Sim {
 
     /// Changes the configuration of every daemon, as a reload does.
     pub(super) fn configure(&mut self, change: impl Fn(&mut DaemonConfig)) {
-        for node in &mut self.nodes {
-            let mut config = node.cx.config.clone();
+        for daemon in &mut self.daemons {
+            let mut config = daemon.cx.config.clone();
             change(&mut config);
-            node.handle_config(&config, Millis(self.now));
+            daemon.handle_config(&config, Millis(self.now));
         }
     }
 
@@ -139,18 +139,18 @@ impl Sim {
     }
 
     /// Whether a draining daemon has nothing left to send.
-    pub(super) fn is_drained(&self, node: usize) -> bool {
-        self.nodes[node].is_drained()
+    pub(super) fn is_drained(&self, daemon: usize) -> bool {
+        self.daemons[daemon].is_drained()
     }
 
-    fn end(&mut self, node: usize) -> End {
+    fn end(&mut self, daemon: usize) -> End {
         self.next += 1;
-        End { node, session: SessionId(self.next) }
+        End { daemon, session: SessionId(self.next) }
     }
 
     pub(super) fn full_mesh(&mut self) {
-        for a in 0..self.nodes.len() {
-            (a + 1..self.nodes.len()).for_each(|b| self.dial(a, b));
+        for a in 0..self.daemons.len() {
+            (a + 1..self.daemons.len()).for_each(|b| self.dial(a, b));
         }
         self.run(200);
     }
@@ -161,7 +161,7 @@ impl Sim {
         self.wires.insert(a, b);
         self.wires.insert(b, a);
         let peer =
-            self.nodes[from].cx.peers.iter().find(|(_, peer)| peer.address == address(to)).map(|(index, _)| index);
+            self.daemons[from].cx.peers.iter().find(|(_, peer)| peer.address == address(to)).map(|(index, _)| index);
         let handshake_deadline = self.clock().now.after(3_000);
         let opening = |of, dialed| NewSession {
             principal: Principal::Certificate(identity(of)),
@@ -173,13 +173,13 @@ impl Sim {
             handshake_deadline,
         };
         let now = self.clock().now;
-        assert!(self.nodes[to].handle_open(b.session, opening(from, None), now));
-        assert!(self.nodes[from].handle_open(a.session, opening(to, peer), now));
+        assert!(self.daemons[to].handle_open(b.session, opening(from, None), now));
+        assert!(self.daemons[from].handle_open(a.session, opening(to, peer), now));
     }
 
     /// Breaks every session between two daemons. Frames on the way are lost.
     pub(super) fn cut(&mut self, a: usize, b: usize) {
-        let between = |x: &End, y: &End| (x.node, y.node) == (a, b) || (x.node, y.node) == (b, a);
+        let between = |x: &End, y: &End| (x.daemon, y.daemon) == (a, b) || (x.daemon, y.daemon) == (b, a);
         let ends: Vec<End> = self.wires.iter().filter(|(x, y)| between(x, y)).map(|(x, _)| *x).collect();
         ends.into_iter().for_each(|end| self.close(end));
     }
@@ -197,22 +197,22 @@ impl Sim {
 
     /// Closes one end, and returns the other.
     fn close_one(&mut self, end: End) -> Option<End> {
-        self.nodes[end.node].handle_disconnected(end.session, &"the connection was lost".into());
+        self.daemons[end.daemon].handle_disconnected(end.session, &"the connection was lost".into());
         self.in_flight.retain(|(_, to, _)| *to != end);
         self.corrupted.remove(&end);
         self.wires.remove(&end)
     }
 
     /// A client disconnects.
-    pub(super) fn disconnect(&mut self, node: usize, client: SessionId) {
-        self.close(End { node, session: client });
+    pub(super) fn disconnect(&mut self, daemon: usize, client: SessionId) {
+        self.close(End { daemon, session: client });
     }
 
     /// Bytes that are not a frame arrive on a session. It gets an error and is closed.
-    pub(super) fn send_invalid_bytes(&mut self, node: usize, session: SessionId, status: Status) {
-        if self.nodes[node].cx.sessions.get(session).is_some() {
-            self.corrupted.insert(End { node, session });
-            self.nodes[node].handle_framing_error(session, status);
+    pub(super) fn send_invalid_bytes(&mut self, daemon: usize, session: SessionId, status: Status) {
+        if self.daemons[daemon].cx.sessions.get(session).is_some() {
+            self.corrupted.insert(End { daemon, session });
+            self.daemons[daemon].handle_framing_error(session, status);
         }
     }
 
@@ -222,20 +222,20 @@ impl Sim {
     }
 
     /// A client on the Unix socket whose HELLO was sent.
-    pub(super) fn client(&mut self, node: usize) -> SessionId {
-        self.client_as(node, Principal::Local, &Hello::default())
+    pub(super) fn client(&mut self, daemon: usize) -> SessionId {
+        self.client_as(daemon, Principal::Local, &Hello::default())
     }
 
     /// A client that connects as `principal` and sends `hello`. The frames it gets are recorded, and it
     /// reacts to none.
-    pub(super) fn client_as(&mut self, node: usize, principal: Principal, hello: &Hello) -> SessionId {
-        let end = self.end(node);
+    pub(super) fn client_as(&mut self, daemon: usize, principal: Principal, hello: &Hello) -> SessionId {
+        let end = self.end(daemon);
         self.clients.insert(end, Vec::new());
         let now = self.clock().now;
         let opening = NewSession { principal, ..NewSession::local(now.after(3_000)) };
-        assert!(self.nodes[node].handle_open(end.session, opening, now));
+        assert!(self.daemons[daemon].handle_open(end.session, opening, now));
         let hello = Frame::new(Flags::REQ, AppProto::CONTROL, TenantId(0), 1, json(hello));
-        self.client_sends(node, end.session, hello);
+        self.client_sends(daemon, end.session, hello);
         end.session
     }
 
@@ -266,104 +266,104 @@ impl Sim {
         }
     }
 
-    pub(super) fn client_with_stream(&mut self, node: usize, open: &Operation) -> SessionId {
-        self.client_with_grant(node, open, self.grant())
+    pub(super) fn client_with_stream(&mut self, daemon: usize, open: &Operation) -> SessionId {
+        self.client_with_grant(daemon, open, self.grant())
     }
 
     /// A client with a stream that this grant allows. The response to its HELLO is removed from its
     /// frames.
-    pub(super) fn client_with_grant(&mut self, node: usize, open: &Operation, grant: Grant) -> SessionId {
-        let client = self.client(node);
+    pub(super) fn client_with_grant(&mut self, daemon: usize, open: &Operation, grant: Grant) -> SessionId {
+        let client = self.client(daemon);
         let start = Frame::new(Flags::REQ | Flags::START, AppProto::PUBSUB, TenantId(0), 3, json(open));
-        self.client_starts(node, client, start, Some(grant));
+        self.client_starts(daemon, client, start, Some(grant));
         self.run(5);
-        self.clients.get_mut(&End { node, session: client }).unwrap().remove(0);
+        self.clients.get_mut(&End { daemon, session: client }).unwrap().remove(0);
         client
     }
 
     /// A client with a subscription. The response to its HELLO is removed from its frames.
-    pub(super) fn subscriber(&mut self, node: usize) -> SessionId {
-        self.client_with_stream(node, &Operation::subscribe(vec![TOPIC.parse().unwrap()]))
+    pub(super) fn subscriber(&mut self, daemon: usize) -> SessionId {
+        self.client_with_stream(daemon, &Operation::subscribe(vec![TOPIC.parse().unwrap()]))
     }
 
     /// A client with a publish stream.
-    pub(super) fn publisher(&mut self, node: usize) -> SessionId {
-        self.client_with_stream(node, &Operation::publish(TOPIC.parse().unwrap()))
+    pub(super) fn publisher(&mut self, daemon: usize) -> SessionId {
+        self.client_with_stream(daemon, &Operation::publish(TOPIC.parse().unwrap()))
     }
 
-    pub(super) fn client_sends(&mut self, node: usize, client: SessionId, mut frame: Frame) {
+    pub(super) fn client_sends(&mut self, daemon: usize, client: SessionId, mut frame: Frame) {
         if frame.app == AppProto::PUBSUB {
             frame.corr_id = 3;
         }
-        self.client_sends_frame(node, client, frame, None);
+        self.client_sends_frame(daemon, client, frame, None);
     }
 
     /// Passes a client's frame to the daemon, decompressed as by its reader.
     pub(super) fn client_sends_frame(
         &mut self,
-        node: usize,
+        daemon: usize,
         client: SessionId,
         mut frame: Frame,
         grant: Option<Grant>,
     ) {
         let clock = self.clock();
-        let node = &mut self.nodes[node];
+        let daemon = &mut self.daemons[daemon];
         match overlay_protocol::compress::inflate_payload(
             &mut frame,
-            node.is_established(client),
+            daemon.is_established(client),
             overlay_protocol::compress::MAX_RATIO,
         ) {
-            Ok(()) => node.handle_frame(client, frame, grant.map(Ok), clock),
-            Err(rejection) => node.handle_corrupt_payload(client, frame, &rejection, clock),
+            Ok(()) => daemon.handle_frame(client, frame, grant.map(Ok), clock),
+            Err(rejection) => daemon.handle_corrupt_payload(client, frame, &rejection, clock),
         }
     }
 
     /// Until when a session is not read.
-    pub(super) fn paused(&self, node: usize, session: SessionId) -> Option<Millis> {
-        self.paused.get(&End { node, session }).copied()
+    pub(super) fn paused(&self, daemon: usize, session: SessionId) -> Option<Millis> {
+        self.paused.get(&End { daemon, session }).copied()
     }
 
-    pub(super) fn client_starts(&mut self, node: usize, client: SessionId, frame: Frame, grant: Option<Grant>) {
+    pub(super) fn client_starts(&mut self, daemon: usize, client: SessionId, frame: Frame, grant: Option<Grant>) {
         let clock = self.clock();
-        self.nodes[node].handle_frame(client, frame, grant.map(Ok), clock);
+        self.daemons[daemon].handle_frame(client, frame, grant.map(Ok), clock);
     }
 
     /// The frames that a client got so far.
-    pub(super) fn client_frames(&self, node: usize, client: SessionId) -> Vec<Frame> {
-        self.clients[&End { node, session: client }].clone()
+    pub(super) fn client_frames(&self, daemon: usize, client: SessionId) -> Vec<Frame> {
+        self.clients[&End { daemon, session: client }].clone()
     }
 
     /// Makes a client stop reading, or read again.
-    pub(super) fn stall(&mut self, node: usize, client: SessionId, stalled: bool) {
-        let end = End { node, session: client };
+    pub(super) fn stall(&mut self, daemon: usize, client: SessionId, stalled: bool) {
+        let end = End { daemon, session: client };
         if stalled {
             self.stalled.insert(end);
         } else if self.stalled.remove(&end) {
             let now = self.clock().now;
-            self.nodes[node].handle_sent(client, now);
+            self.daemons[daemon].handle_sent(client, now);
         }
     }
 
-    pub(super) fn rejected(&self, node: usize, reason: Reason) -> u64 {
-        self.rejected.get(&(node, reason)).copied().unwrap_or(0)
+    pub(super) fn rejected(&self, daemon: usize, reason: Reason) -> u64 {
+        self.rejected.get(&(daemon, reason)).copied().unwrap_or(0)
     }
 
     /// [`Self::rejected`], after pending output is handled.
-    pub(super) fn rejected_after(&mut self, node: usize, reason: Reason) -> u64 {
+    pub(super) fn rejected_after(&mut self, daemon: usize, reason: Reason) -> u64 {
         let clock = self.clock();
-        self.transmit(node, clock);
-        self.rejected(node, reason)
+        self.transmit(daemon, clock);
+        self.rejected(daemon, reason)
     }
 
     /// The latency of each request that has ended on a route.
-    pub(super) fn latencies_ms(&self, node: usize, route: Route) -> &[u64] {
-        self.latencies_ms.get(&(node, route)).map_or(&[], Vec::as_slice)
+    pub(super) fn latencies_ms(&self, daemon: usize, route: Route) -> &[u64] {
+        self.latencies_ms.get(&(daemon, route)).map_or(&[], Vec::as_slice)
     }
 
     /// Lets a daemon without peers serve objects.
     pub(super) fn start_object_engine(&mut self) {
-        let limits = self.nodes[0].cx.config.object_limits();
-        self.object_engine = Some(crate::transfer::Engine::new(Incarnation(1), 0, limits, None, self.clock()));
+        let limits = self.daemons[0].cx.config.object_limits();
+        self.object_engine = Some(crate::objects::Engine::new(Incarnation(1), 0, limits, None, self.clock()));
     }
 
     /// Lets `ms` milliseconds pass.
@@ -376,36 +376,36 @@ impl Sim {
                 if frame.app == AppProto::GOSSIP
                     && matches!(Record::decode(frame.payload.clone()), Some(Record::Members(_)))
                 {
-                    *self.member_records.entry(to.node).or_default() += 1;
+                    *self.member_records.entry(to.daemon).or_default() += 1;
                 }
                 let grant = frame.flags.has(Flags::START).then(|| match self.reject_starts {
                     true => Err(Rejection::new(Status::Unauthorized, "the token's key is not known")),
                     false => Ok(self.peer_grant(to)),
                 });
-                self.nodes[to.node].handle_frame(to.session, frame, grant, clock);
+                self.daemons[to.daemon].handle_frame(to.session, frame, grant, clock);
             }
             if let Some(engine) = &mut self.object_engine {
-                let outcome = engine.handle(self.nodes[0].poll_object_events(), clock);
-                self.nodes[0].handle_object_commands(outcome.commands, outcome.stats);
+                let outcome = engine.handle(self.daemons[0].poll_object_events(), clock);
+                self.daemons[0].handle_object_commands(outcome.commands, outcome.stats);
             }
-            for node in 0..self.nodes.len() {
-                self.take_turn(node);
+            for daemon in 0..self.daemons.len() {
+                self.take_turn(daemon);
             }
         }
     }
 
     /// Lets a daemon handle what is due and send its frames, while no time passes.
-    pub(super) fn take_turn(&mut self, node: usize) {
+    pub(super) fn take_turn(&mut self, daemon: usize) {
         let clock = self.clock();
-        if self.nodes[node].poll_timeout().is_some_and(|at| at <= clock.now) {
-            self.nodes[node].handle_timeout(clock);
+        if self.daemons[daemon].poll_timeout().is_some_and(|at| at <= clock.now) {
+            self.daemons[daemon].handle_timeout(clock);
         }
-        self.transmit(node, clock);
+        self.transmit(daemon, clock);
     }
 
-    fn transmit(&mut self, node: usize, clock: Time) {
-        while let Some((session, frames)) = self.nodes[node].poll_transmit(clock.now) {
-            let end = End { node, session };
+    fn transmit(&mut self, daemon: usize, clock: Time) {
+        while let Some((session, frames)) = self.daemons[daemon].poll_transmit(clock.now) {
+            let end = End { daemon, session };
             // A wire carries bytes: what arrives shares no memory with what was queued.
             let copy = |frame: Frame| Frame { payload: Bytes::copy_from_slice(&frame.payload), ..frame };
             let frames = frames.into_iter().map(copy);
@@ -414,58 +414,58 @@ impl Sim {
             } else if let Some(to) = self
                 .wires
                 .get(&end)
-                .filter(|to| !(self.blackholed.contains(&node) && self.blackholed.contains(&to.node)))
+                .filter(|to| !(self.blackholed.contains(&daemon) && self.blackholed.contains(&to.daemon)))
             {
-                let delay_ms = self.delays.get(&(node, to.node)).unwrap_or(&1);
+                let delay_ms = self.delays.get(&(daemon, to.daemon)).unwrap_or(&1);
                 self.in_flight.extend(frames.map(|frame| (clock.now.0 + delay_ms, *to, frame)));
             }
             if !self.stalled.contains(&end) {
-                self.nodes[node].handle_sent(session, clock.now);
+                self.daemons[daemon].handle_sent(session, clock.now);
             }
         }
-        while let Some(output) = self.nodes[node].poll_output() {
+        while let Some(output) = self.daemons[daemon].poll_output() {
             match output {
-                Output::Close(session) if self.half_open => drop(self.close_one(End { node, session })),
-                Output::Close(session) => self.close(End { node, session }),
-                Output::Rejected(reason) => *self.rejected.entry((node, reason)).or_default() += 1,
+                Output::Close(session) if self.half_open => drop(self.close_one(End { daemon, session })),
+                Output::Close(session) => self.close(End { daemon, session }),
+                Output::Rejected(reason) => *self.rejected.entry((daemon, reason)).or_default() += 1,
                 Output::RequestEnded { route, received_at } => {
                     let latency_ms = clock.now.0.saturating_sub(received_at.as_millis() as u64);
-                    self.latencies_ms.entry((node, route)).or_default().push(latency_ms);
+                    self.latencies_ms.entry((daemon, route)).or_default().push(latency_ms);
                 }
-                Output::PauseReading(session, until) => drop(self.paused.insert(End { node, session }, until)),
+                Output::PauseReading(session, until) => drop(self.paused.insert(End { daemon, session }, until)),
                 Output::DialTransfers(_) | Output::PeerStatus { .. } | Output::Established(_) | Output::Current(_) => {}
-                Output::PeerReady(peer) => self.log(node, format!("{} is ready", self.peer_name(node, peer))),
+                Output::PeerReady(peer) => self.log(daemon, format!("{} is ready", self.peer_name(daemon, peer))),
                 Output::PeerProblem { peer, problem } => {
-                    self.log(node, format!("{}: {problem}", self.peer_name(node, peer)));
+                    self.log(daemon, format!("{}: {problem}", self.peer_name(daemon, peer)));
                 }
-                Output::DuplicateName { name, .. } => self.log(node, format!("{} runs twice", name.unwrap())),
-                Output::Throttling(cause) => self.log(node, format!("throttling: {cause:?}")),
+                Output::DuplicateName { name, .. } => self.log(daemon, format!("{} runs twice", name.unwrap())),
+                Output::Throttling(cause) => self.log(daemon, format!("throttling: {cause:?}")),
                 Output::UnlistedDaemon { name, has_lasted: true, .. } => {
-                    self.log(node, format!("{name} is still not listed"));
+                    self.log(daemon, format!("{name} is still not listed"));
                 }
-                Output::UnlistedDaemon { name, .. } => self.log(node, format!("{name} is not listed")),
+                Output::UnlistedDaemon { name, .. } => self.log(daemon, format!("{name} is not listed")),
             }
         }
     }
 
-    fn peer_name(&self, node: usize, peer: PeerIndex) -> String {
-        self.nodes[node].cx.peers.get(peer).unwrap().name.clone()
+    fn peer_name(&self, daemon: usize, peer: PeerIndex) -> String {
+        self.daemons[daemon].cx.peers.get(peer).unwrap().name.clone()
     }
 
-    fn log(&mut self, node: usize, line: String) {
-        self.peer_logs.entry(node).or_default().push(line);
+    fn log(&mut self, daemon: usize, line: String) {
+        self.peer_logs.entry(daemon).or_default().push(line);
     }
 
     /// What a daemon has logged of its peers since the last call.
-    pub(super) fn take_log(&mut self, node: usize) -> Vec<String> {
-        self.peer_logs.remove(&node).unwrap_or_default()
+    pub(super) fn take_log(&mut self, daemon: usize) -> Vec<String> {
+        self.peer_logs.remove(&daemon).unwrap_or_default()
     }
 
     fn peer_grant(&self, to: End) -> Grant {
-        let node = identity(to.node).without_pod();
+        let daemon = identity(to.daemon).without_pod();
         let claims = Claims {
-            aud: node.clone(),
-            sub: node.to_string(),
+            aud: daemon.clone(),
+            sub: daemon.to_string(),
             tenants: self.peer_tenants.clone(),
             publish: vec![TopicFilter::all()],
             subscribe: vec![],
@@ -475,6 +475,6 @@ impl Sim {
             nbf: 0,
             exp: self.peers_expire,
         };
-        Grant::new(claims, SIGNED_BY, &node, &Principal::Certificate(identity(to.node)), 0).unwrap()
+        Grant::new(claims, SIGNED_BY, &daemon, &Principal::Certificate(identity(to.daemon)), 0).unwrap()
     }
 }

@@ -29,7 +29,7 @@ fn fill_with_sessions(sim: &mut Sim) -> (usize, u16) {
     loop {
         let client = sim.client_as(0, principal.clone(), &Hello::default());
         sim.run(2);
-        assert!(sim.nodes[0].memory_utilization() < SHED_AT_PERCENT, "with {admitted} sessions");
+        assert!(sim.daemons[0].memory_utilization() < SHED_AT_PERCENT, "with {admitted} sessions");
         match last_code(sim, client) {
             200 => admitted += 1,
             code => return (admitted, code),
@@ -42,7 +42,7 @@ fn publish_small_messages(sim: &mut Sim, publisher: SessionId, count: usize) {
     for number in 0..count {
         publish(sim, 0, publisher, 3, &message("small"));
         sim.run(2);
-        let utilization = sim.nodes[0].memory_utilization();
+        let utilization = sim.daemons[0].memory_utilization();
         assert!(utilization < SHED_AT_PERCENT, "{utilization} % at message {number}");
     }
     sim.run(10);
@@ -50,7 +50,7 @@ fn publish_small_messages(sim: &mut Sim, publisher: SessionId, count: usize) {
 }
 
 fn logged_messages(sim: &Sim) -> usize {
-    sim.nodes[0].cx.gossip.logged_size().0
+    sim.daemons[0].cx.gossip.logged_size().0
 }
 
 #[test]
@@ -94,11 +94,11 @@ fn small_messages_give_up_what_they_take_beyond_their_nominal_size() {
     let mut sim = small_daemon();
     let publisher = sim.publisher(0);
     publish_small_messages(&mut sim, publisher, 7_000);
-    let (_, nominal_bytes) = sim.nodes[0].cx.gossip.logged_size();
-    assert!(sim.nodes[0].memory_used() > nominal_bytes * 3 / 2, "they take far more than their nominal size");
+    let (_, nominal_bytes) = sim.daemons[0].cx.gossip.logged_size();
+    assert!(sim.daemons[0].memory_used() > nominal_bytes * 3 / 2, "they take far more than their nominal size");
 
     // The log's half, the ids and this load stay below the threshold together.
-    sim.nodes[0].handle_reader_memory(3 * MIB / 2);
+    sim.daemons[0].handle_reader_memory(3 * MIB / 2);
     sim.run(1_000);
     publish_small_messages(&mut sim, publisher, 100);
 }
@@ -130,7 +130,7 @@ fn a_broadcast_is_pressure_only_if_its_subscribers_do_not_take_it() {
     }
     publish(&mut sim, 0, publisher, 3, &message("x".repeat(64_000)));
     sim.run(10);
-    assert!(sim.nodes[0].memory_used() > 8 * MIB);
+    assert!(sim.daemons[0].memory_used() > 8 * MIB);
     let newcomer = sim.publisher(0);
     publish_small_messages(&mut sim, newcomer, 10);
     for kind in [Kind::Bytes, Kind::Deleted] {
@@ -138,7 +138,7 @@ fn a_broadcast_is_pressure_only_if_its_subscribers_do_not_take_it() {
     }
 
     sim.run(4_000);
-    assert_eq!(sim.nodes[0].memory_utilization(), 100);
+    assert_eq!(sim.daemons[0].memory_utilization(), 100);
 }
 
 #[test]
@@ -146,22 +146,22 @@ fn uploads_leave_less_memory_for_unread_data_and_that_data_itself_does_not() {
     let mut sim = small_daemon();
     let publisher = sim.publisher(0);
     sim.run(10);
-    let at_rest = sim.nodes[0].max_unread_bytes();
-    sim.nodes[0].handle_reader_memory(MIB);
-    assert_eq!(sim.nodes[0].max_unread_bytes(), at_rest);
+    let at_rest = sim.daemons[0].max_unread_bytes();
+    sim.daemons[0].handle_reader_memory(MIB);
+    assert_eq!(sim.daemons[0].max_unread_bytes(), at_rest);
     publish(&mut sim, 0, publisher, 3, &begin(900 << 10, [7; 32]));
-    assert_eq!((at_rest - sim.nodes[0].max_unread_bytes()) / (100 << 10), 3);
+    assert_eq!((at_rest - sim.daemons[0].max_unread_bytes()) / (100 << 10), 3);
 }
 
 #[test]
 fn only_sessions_that_lack_memory_count_as_refused_for_it() {
     let mut sim = small_daemon();
     fill_with_sessions(&mut sim);
-    assert_eq!(sim.nodes[0].sessions_without_memory(), 1);
+    assert_eq!(sim.daemons[0].sessions_without_memory(), 1);
     sim.configure(|config| config.overlay.max_sessions = 10);
     let administrator = sim.client(0);
     sim.run(2);
-    assert_eq!((last_code(&sim, administrator), sim.nodes[0].sessions_without_memory()), (429, 1));
+    assert_eq!((last_code(&sim, administrator), sim.daemons[0].sessions_without_memory()), (429, 1));
 }
 
 #[test]
@@ -174,6 +174,6 @@ fn only_the_missing_bytes_of_an_admitted_upload_are_awaited() {
     }
     let chunk = overlay_protocol::record::Chunk { hash: [7; 32], index: 0, bytes: vec![0; 64 << 10].into() };
     publish(&mut sim, 0, publishers[0], 3, &Publish::Chunk(chunk));
-    let awaited_kib = publishers.map(|publisher| sim.nodes[0].awaited_bytes(publisher) >> 10);
+    let awaited_kib = publishers.map(|publisher| sim.daemons[0].awaited_bytes(publisher) >> 10);
     assert_eq!(awaited_kib, [960, 1_024, 1_024, 1_024, 1_024, 1_024, 0, 0]);
 }

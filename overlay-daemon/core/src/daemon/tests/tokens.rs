@@ -68,19 +68,19 @@ fn k1_expiry_ends_every_kind_of_stream() {
     let grant = sim.grant_with(SIGNED_BY, until(10));
     let clients = [subscribe(), publishing()].map(|open| sim.client_with_grant(0, &open, grant.clone()));
     let gossip_in = |sim: &Sim| {
-        let streams = sim.nodes[0].cx.sessions.iter().flat_map(|(_, state)| state.protocol.streams());
+        let streams = sim.daemons[0].cx.sessions.iter().flat_map(|(_, state)| state.protocol.streams());
         streams.filter(|(_, stream)| matches!(stream.kind, StreamKind::GossipIn)).count()
     };
     let left = 9_999 - sim.elapsed_ms();
     sim.run(left);
-    assert_eq!((sim.nodes[0].streams.tokens.len(), gossip_in(&sim)), (3, 1), "a millisecond before the expiry");
+    assert_eq!((sim.daemons[0].streams.tokens.len(), gossip_in(&sim)), (3, 1), "a millisecond before the expiry");
     sim.run(1);
-    assert_eq!((sim.nodes[0].streams.tokens.len(), gossip_in(&sim)), (0, 0));
+    assert_eq!((sim.daemons[0].streams.tokens.len(), gossip_in(&sim)), (0, 0));
     sim.run(1);
     for client in clients {
         assert_eq!(answers(&sim.client_frames(0, client)), [(200, 3, 0), (401, 3, END)]);
     }
-    assert!(sim.nodes[0].streams.subscriptions.topics.is_empty());
+    assert!(sim.daemons[0].streams.subscriptions.topics.is_empty());
     let publisher = clients[1];
     send(&mut sim, publisher, 3, &message("late"));
     sim.run(10);
@@ -135,7 +135,7 @@ fn k1_removing_a_key_ends_its_streams() {
     let other = SignedBy { key: TokenKey([8; 32]), ..SIGNED_BY };
     let grants = [SIGNED_BY, other].map(|by| sim.grant_with(by, |_| {}));
     let [removed, stays] = grants.clone().map(|grant| sim.client_with_grant(0, &subscribe(), grant));
-    sim.nodes[0].handle_keys(2, [other.key].into());
+    sim.daemons[0].handle_keys(2, [other.key].into());
     sim.run(1);
     assert_eq!(answers(&sim.client_frames(0, removed)), [(200, 3, 0), (401, 3, END)]);
     assert_eq!(answers(&sim.client_frames(0, stays)), [(200, 3, 0)]);
@@ -144,10 +144,10 @@ fn k1_removing_a_key_ends_its_streams() {
         let late = sim.client_with_grant(0, &subscribe(), grant);
         assert_eq!(answers(&sim.client_frames(0, late))[0].0, want);
     }
-    // Verified with a newer set of keys than the node has.
+    // Verified with a newer set of keys than the daemon has.
     let newer = SignedBy { key: TokenKey([9; 32]), generation: 3 };
     let early = sim.client_with_grant(0, &subscribe(), sim.grant_with(newer, |_| {}));
-    sim.nodes[0].handle_keys(3, [other.key, newer.key].into());
+    sim.daemons[0].handle_keys(3, [other.key, newer.key].into());
     sim.run(1);
     assert_eq!(answers(&sim.client_frames(0, early)), [(200, 3, 0)]);
 }
@@ -158,12 +158,12 @@ fn closed_streams_leave_no_token_deadline() {
     let mut sim = Sim::new(1);
     let ended = sim.subscriber(0);
     let closed = sim.publisher(0);
-    assert_eq!(sim.nodes[0].streams.tokens.len(), 2);
+    assert_eq!(sim.daemons[0].streams.tokens.len(), 2);
     let end = Frame::new(Flags::REQ | Flags::END, AppProto::PUBSUB, TenantId(0), 3, Bytes::new());
     sim.client_sends(0, ended, end);
-    assert_eq!(sim.nodes[0].streams.tokens.len(), 1);
-    sim.nodes[0].handle_closed(closed);
-    assert_eq!(sim.nodes[0].streams.tokens.len(), 0);
+    assert_eq!(sim.daemons[0].streams.tokens.len(), 1);
+    sim.daemons[0].handle_closed(closed);
+    assert_eq!(sim.daemons[0].streams.tokens.len(), 0);
 }
 
 /// A renewed subscription misses and repeats nothing, whatever was queued. Frames with the old stream
@@ -234,7 +234,7 @@ fn an_upload_continues_after_a_renewal() {
     sim.run(100);
     assert_eq!(answers(&sim.client_frames(0, publisher)), [(200, 3, 0), (200, 5, 0), (200, 3, END), (200, 5, 0)]);
     assert_eq!(delivered(&sim.client_frames(0, reader)).len(), 1 + chunks.len());
-    assert_eq!(sim.nodes[0].cx.sessions.requests_in_flight(), 0);
+    assert_eq!(sim.daemons[0].cx.sessions.requests_in_flight(), 0);
 }
 
 /// F10, K2: a rejected renewal leaves the old stream unchanged.
@@ -266,7 +266,7 @@ fn f10_a_rejected_renewal_keeps_the_old_stream() {
         let frames = sim.client_frames(0, reader);
         assert_eq!(answers(&frames), [(200, 3, 0), (want, 5, END)], "{case}");
         assert!(texts(&frames) == ["still"] && frames.iter().filter(|f| f.corr_id == 3).count() == 2, "{case}");
-        assert_eq!(sim.nodes[0].streams.tokens.len(), 2, "{case}");
+        assert_eq!(sim.daemons[0].streams.tokens.len(), 2, "{case}");
     }
 }
 
@@ -292,7 +292,7 @@ fn f10_a_stream_keeps_its_tenant() {
     let record = |text: &str| message(text.to_owned()).encode();
     let clock = sim.clock();
     let relabelled = Frame::new(Flags::REQ, AppProto::PUBSUB, TenantId(5), 3, record("relabelled"));
-    sim.nodes[0].handle_frame(publisher, relabelled, None, clock);
+    sim.daemons[0].handle_frame(publisher, relabelled, None, clock);
     sim.run(20);
     assert_eq!(answers(&sim.client_frames(0, publisher)), [(200, 3, 0), (400, 3, 0)]);
     assert_eq!(received(&sim), [vec![], Vec::<String>::new()]);
@@ -301,8 +301,8 @@ fn f10_a_stream_keeps_its_tenant() {
     assert_eq!(received(&sim), [vec!["honest".to_owned()], vec![]]);
     // A peer whose token allows tenant 0 only. It tries the gossip stream, and one that it did not
     // open.
-    let peer = sim.nodes[0].cx.sessions.iter().find(|(_, state)| state.peer().is_some()).map(|(id, _)| id).unwrap();
-    let stream = sim.nodes[0]
+    let peer = sim.daemons[0].cx.sessions.iter().find(|(_, state)| state.peer().is_some()).map(|(id, _)| id).unwrap();
+    let stream = sim.daemons[0]
         .cx
         .sessions
         .get(peer)
@@ -321,11 +321,11 @@ fn f10_a_stream_keeps_its_tenant() {
         let label = Label { serial: Serial { origin: origin.daemon, number: 99 }, continues: false };
         let record = Record::Numbered(label, record).encode();
         let frame = Frame::new(Flags::REQ, AppProto::GOSSIP, TenantId(tenant), corr_id, record);
-        sim.nodes[0].handle_frame(peer, frame, None, clock);
+        sim.daemons[0].handle_frame(peer, frame, None, clock);
     }
     sim.run(50);
     assert_eq!(received(&sim), [vec!["honest".to_owned()], vec![]]);
-    assert_eq!(sim.nodes[0].cx.sessions.queued(readers[1]).0, 0);
+    assert_eq!(sim.daemons[0].cx.sessions.queued(readers[1]).0, 0);
     assert!(sim.rejected(0, Reason::Protocol) >= 2, "{}", sim.rejected(0, Reason::Protocol));
 }
 
@@ -339,8 +339,8 @@ fn renewing_gossip_streams_loses_no_message() {
     let reader = sim.subscriber(1);
     for n in 0..100 {
         if n % 20 == 10 {
-            for node in &mut sim.nodes[..2] {
-                node.handle_token(PeerToken(format!("token {n}").into()));
+            for daemon in &mut sim.daemons[..2] {
+                daemon.handle_token(PeerToken(format!("token {n}").into()));
             }
         }
         publish(&mut sim, 0, publisher, 3, &message(format!("m{n}")));
@@ -350,8 +350,8 @@ fn renewing_gossip_streams_loses_no_message() {
     assert_eq!(texts(&sim.client_frames(1, reader)), (0..100).map(|n| format!("m{n}")).collect::<Vec<_>>());
     sim.run(1_000);
     assert_eq!(texts(&sim.client_frames(1, reader)).len(), 100, "no message is repeated later");
-    for node in &sim.nodes {
-        let peer = node.cx.sessions.iter().map(|(_, state)| state).find(|state| state.peer().is_some()).unwrap();
+    for daemon in &sim.daemons {
+        let peer = daemon.cx.sessions.iter().map(|(_, state)| state).find(|state| state.peer().is_some()).unwrap();
         assert_eq!(peer.protocol.streams().count(), 2, "one stream in each direction");
         let current = peer.protocol.streams().find(|(_, stream)| stream.opened_here).unwrap().1;
         assert!(matches!(current.kind, StreamKind::GossipOut { token_generation: 5, renews: None }), "{current:?}");
@@ -367,7 +367,7 @@ fn gossip_continues_on_the_old_stream_after_a_rejected_renewal() {
     let publisher = sim.publisher(0);
     let reader = sim.subscriber(1);
     sim.reject_starts = true;
-    sim.nodes[0].handle_token(PeerToken("another".into()));
+    sim.daemons[0].handle_token(PeerToken("another".into()));
     for n in 0..20 {
         publish(&mut sim, 0, publisher, 3, &message(format!("m{n}")));
         sim.run(1);
@@ -378,7 +378,7 @@ fn gossip_continues_on_the_old_stream_after_a_rejected_renewal() {
     assert_eq!(got, (0..20).map(|n| format!("m{n}")).collect::<Vec<_>>());
     sim.reject_starts = false;
     sim.run(12_000);
-    let peer = sim.nodes[0].cx.sessions.iter().map(|(_, state)| state).find(|state| state.peer().is_some()).unwrap();
+    let peer = sim.daemons[0].cx.sessions.iter().map(|(_, state)| state).find(|state| state.peer().is_some()).unwrap();
     let ours: Vec<_> = peer.protocol.streams().filter(|(_, stream)| stream.opened_here).map(|(_, s)| &s.kind).collect();
     assert!(matches!(ours[..], [StreamKind::GossipOut { token_generation: 1, renews: None }]), "{ours:?}");
 }

@@ -33,7 +33,7 @@ fn a_client_is_refused_only_if_it_names_a_version_that_is_too_old() {
         let client = sim.client_as(0, Principal::Local, &Hello { records, ..Hello::default() });
         sim.run(5);
         assert_eq!(last_answer(&sim, client), expected, "{records:?}");
-        assert_eq!(sim.nodes[0].cx.sessions.get(client).is_some(), expected.is_ok(), "{records:?}");
+        assert_eq!(sim.daemons[0].cx.sessions.get(client).is_some(), expected.is_ok(), "{records:?}");
     }
 }
 
@@ -61,18 +61,18 @@ fn a_token_of_version_1_needs_named_records_for_messages() {
 fn a_peer_that_is_too_old_is_refused_and_named_whoever_dials() {
     for (from, to) in [(0, 1), (1, 0)] {
         let mut sim = Sim::new(2);
-        sim.nodes[1].cx.hello.records = MIN_DAEMON_VERSION - 1;
+        sim.daemons[1].cx.hello.records = MIN_DAEMON_VERSION - 1;
         sim.dial(from, to);
         sim.run(100);
-        assert_eq!(sim.nodes[0].cx.sessions.peers().count(), 0);
+        assert_eq!(sim.daemons[0].cx.sessions.peers().count(), 0);
         let log = sim.take_log(0);
-        assert!(matches!(&log[..], [line] if line.contains("node-1") && line.contains("0.11 first")), "{log:?}");
+        assert!(matches!(&log[..], [line] if line.contains("mesh-1") && line.contains("0.11 first")), "{log:?}");
     }
 }
 
 #[test]
 fn a_daemon_that_names_no_version_is_too_old() {
-    let daemon = r#"{"name":"node-1","incarnation":"0000000000000063"}"#;
+    let daemon = r#"{"name":"mesh-1","incarnation":"0000000000000063"}"#;
     let hello: Hello = parse(format!(r#"{{"daemon":{daemon}}}"#).as_bytes()).unwrap();
     let mut sim = Sim::new(2);
     let peer = sim.client_as(0, Principal::Certificate(identity(1)), &hello);

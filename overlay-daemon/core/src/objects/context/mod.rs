@@ -1,5 +1,15 @@
 //! Nearly every part of the engine needs the time, the limits and the peer streams, and has something to report. The
 //! context carries these, so that they are one parameter.
+//!
+//! | Module | Subject |
+//! | --- | --- |
+//! | `peer_streams` | The streams to peers, and the queue of commands |
+//! | `removal` | The tombstones of removed objects |
+//! | `named` | The objects that values name |
+
+pub(super) mod peer_streams;
+pub(super) mod removal;
+pub(super) mod named;
 
 use overlay_protocol::config::ObjectLimits;
 use overlay_protocol::identity::TenantId;
@@ -7,11 +17,11 @@ use overlay_protocol::object::{Description, Need, TTL_MS};
 use overlay_protocol::status::Rejection;
 use overlay_protocol::time::Time;
 
-use super::events::{ObjectStats, Peers, Warning};
-use super::key::ObjectKey;
-use super::named::NamedObjects;
-use super::peer_streams::PeerStreams;
-use super::removal::Removals;
+use self::named::NamedObjects;
+use self::peer_streams::PeerStreams;
+use self::removal::Removals;
+use super::model::events::{ObjectStats, Peers, Warning};
+use super::model::key::ObjectKey;
 
 /// How far another daemon's clock may be ahead. A later time is not believed, since it could block a name for good.
 pub(super) const MAX_SKEW_MS: u64 = 3_600_000;

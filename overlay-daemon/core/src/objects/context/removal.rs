@@ -8,23 +8,23 @@ use std::collections::BTreeMap;
 use overlay_protocol::identity::TenantId;
 use overlay_protocol::object::ObjectName;
 
-use super::key::ObjectKey;
+use crate::objects::model::key::ObjectKey;
 
 /// The most removals that are remembered for each tenant. The oldest is evicted.
 const MAX_REMOVALS: usize = 1_024;
 
 /// The time of each object's latest removal, in milliseconds since 1970.
 #[derive(Debug, Default)]
-pub(super) struct Removals(BTreeMap<ObjectKey, u64>);
+pub(in crate::objects) struct Removals(BTreeMap<ObjectKey, u64>);
 
 impl Removals {
     /// Returns 0 if no removal is known.
-    pub(super) fn removed_at_ms(&self, key: ObjectKey) -> u64 {
+    pub(in crate::objects) fn removed_at_ms(&self, key: ObjectKey) -> u64 {
         self.0.get(&key).copied().unwrap_or(0)
     }
 
     /// The removed objects of a tenant, each with the time of its removal.
-    pub(super) fn of(&self, tenant: TenantId) -> impl Iterator<Item = (ObjectKey, u64)> {
+    pub(in crate::objects) fn of(&self, tenant: TenantId) -> impl Iterator<Item = (ObjectKey, u64)> {
         let first = ObjectKey { tenant, name: ObjectName([0; 32]) };
         let last = ObjectKey { tenant, name: ObjectName([u8::MAX; 32]) };
         self.0.range(first..=last).map(|(key, at_ms)| (*key, *at_ms))
@@ -32,7 +32,7 @@ impl Removals {
 
     /// Adds a removal. Returns whether it is new, and recent enough to be remembered. Only such a removal is passed on,
     /// so that none circulates for ever.
-    pub(super) fn insert(&mut self, key: ObjectKey, at_ms: u64) -> bool {
+    pub(in crate::objects) fn insert(&mut self, key: ObjectKey, at_ms: u64) -> bool {
         if at_ms <= self.removed_at_ms(key) {
             return false;
         }

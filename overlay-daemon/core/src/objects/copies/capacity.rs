@@ -11,10 +11,10 @@ use overlay_protocol::status::{Refusal, Rejection, Status};
 use super::Copies;
 use super::local_copy::LocalCopy;
 use super::store::{Body, MAX_OBJECTS, Medium, Space};
-use crate::transfer::context::Context;
-use crate::transfer::events::Warning;
-use crate::transfer::key::ObjectKey;
-use crate::transfer::role::Role;
+use crate::objects::context::Context;
+use crate::objects::copies::role::Role;
+use crate::objects::model::events::Warning;
+use crate::objects::model::key::ObjectKey;
 
 /// The bounds of the time after which a refusal says to retry. The upper one is short, since readers may finish, and
 /// objects may be removed, long before any expires.
@@ -75,22 +75,22 @@ impl LimitText {
 }
 
 impl Copies {
-    pub(in crate::transfer) fn used_memory_bytes(&self) -> u64 {
+    pub(in crate::objects) fn used_memory_bytes(&self) -> u64 {
         self.store.used().memory
     }
 
-    pub(in crate::transfer) fn used_disk_bytes(&self) -> u64 {
+    pub(in crate::objects) fn used_disk_bytes(&self) -> u64 {
         self.store.used().disk
     }
 
     /// About the size of the largest object that fits now, if all that may be evicted is.
-    pub(in crate::transfer) fn capacity(&self, cx: &Context) -> u64 {
+    pub(in crate::objects) fn capacity(&self, cx: &Context) -> u64 {
         let free = self.free_space(cx);
         free.memory.max(free.disk).min(cx.limits.max_object_bytes)
     }
 
     /// The most bytes that further objects can have together, if all that may be evicted is.
-    pub(in crate::transfer) fn free_bytes(&self, cx: &Context) -> u64 {
+    pub(in crate::objects) fn free_bytes(&self, cx: &Context) -> u64 {
         let free = self.free_space(cx);
         free.memory.saturating_add(free.disk)
     }
@@ -105,7 +105,7 @@ impl Copies {
     }
 
     /// Whether [`Self::allocate`] would succeed, and evict nothing.
-    pub(in crate::transfer) fn fits_without_eviction(&self, cx: &Context, size: u64) -> bool {
+    pub(in crate::objects) fn fits_without_eviction(&self, cx: &Context, size: u64) -> bool {
         for medium in MEDIA {
             let plan = self.plan_eviction(cx, Space::of(medium, size));
             if plan.is_enough() {
@@ -116,7 +116,7 @@ impl Copies {
     }
 
     /// Makes a body for this many bytes, and evicts other copies if it must.
-    pub(in crate::transfer) fn allocate(&mut self, cx: &mut Context, size: u64) -> Result<Body, Refusal> {
+    pub(in crate::objects) fn allocate(&mut self, cx: &mut Context, size: u64) -> Result<Body, Refusal> {
         for medium in MEDIA {
             if let Some(body) = self.allocate_on(cx, medium, size) {
                 return Ok(body);
@@ -135,12 +135,12 @@ impl Copies {
         Some(body)
     }
 
-    pub(in crate::transfer) fn release(&mut self, body: Body) {
+    pub(in crate::objects) fn release(&mut self, body: Body) {
         self.store.release(body);
     }
 
     /// Writes the next piece of an upload. A body that cannot grow where it is moves to the other medium.
-    pub(in crate::transfer) fn append(
+    pub(in crate::objects) fn append(
         &mut self,
         cx: &mut Context,
         body: &mut Body,
@@ -198,7 +198,7 @@ impl Copies {
     }
 
     /// Evicts the copies that exceed lowered limits.
-    pub(in crate::transfer) fn shrink_to_limits(&mut self, cx: &mut Context) {
+    pub(in crate::objects) fn shrink_to_limits(&mut self, cx: &mut Context) {
         let plan = self.plan_eviction(cx, Space::default());
         self.evict(cx, plan);
     }
@@ -258,7 +258,7 @@ impl Copies {
     }
 
     /// Explains why an object of at least this size does not fit, and what to do about it.
-    pub(in crate::transfer) fn refusal(&self, cx: &Context, size: u64) -> Refusal {
+    pub(in crate::objects) fn refusal(&self, cx: &Context, size: u64) -> Refusal {
         if size > cx.limits.max_object_bytes {
             return Refusal(TOO_LARGE, format!(": cache.maxObjectSize is {} bytes", cx.limits.max_object_bytes));
         }

@@ -7,25 +7,25 @@ use overlay_protocol::time::Millis;
 
 use super::disk::SavedState;
 use super::store::{Body, Medium};
-use crate::transfer::events::StreamId;
-use crate::transfer::role::Role;
-use crate::transfer::swarm::Fetch;
+use crate::objects::copies::role::Role;
+use crate::objects::copies::swarm::Fetch;
+use crate::objects::model::events::StreamId;
 
 /// A copy of an object, whole or not.
 #[derive(Debug)]
-pub(in crate::transfer) struct LocalCopy {
-    pub(in crate::transfer) description: Description,
-    pub(in crate::transfer) role: Role,
+pub(in crate::objects) struct LocalCopy {
+    pub(in crate::objects) description: Description,
+    pub(in crate::objects) role: Role,
     /// None once the copy is whole.
-    pub(in crate::transfer) fetch: Option<Box<Fetch>>,
+    pub(in crate::objects) fetch: Option<Box<Fetch>>,
     /// Whether its `put` still waits for an answer, and no peer relies on it. It is then dropped if its client leaves.
-    pub(in crate::transfer) is_provisional: bool,
+    pub(in crate::objects) is_provisional: bool,
     /// The peers that fetch it from here, each with a stripe.
-    pub(in crate::transfer) readers: BTreeSet<StreamId>,
+    pub(in crate::objects) readers: BTreeSet<StreamId>,
     /// The peers that only pass its pieces through, and when each last requested one.
-    pub(in crate::transfer) pass_through_readers: BTreeMap<StreamId, Millis>,
+    pub(in crate::objects) pass_through_readers: BTreeMap<StreamId, Millis>,
     /// For a cache, when a keeper was last known to exist.
-    pub(in crate::transfer) audited_at: Option<Millis>,
+    pub(in crate::objects) audited_at: Option<Millis>,
     pub(super) tree: Tree,
     pub(super) body: Body,
     /// When a piece was last read or written.
@@ -55,16 +55,16 @@ impl LocalCopy {
         }
     }
 
-    pub(in crate::transfer) fn is_whole(&self) -> bool {
+    pub(in crate::objects) fn is_whole(&self) -> bool {
         self.fetch.is_none()
     }
 
-    pub(in crate::transfer) fn is_on_disk(&self) -> bool {
+    pub(in crate::objects) fn is_on_disk(&self) -> bool {
         self.body.medium() == Medium::Disk
     }
 
     /// Whether a piece is here.
-    pub(in crate::transfer) fn has(&self, index: u32) -> bool {
+    pub(in crate::objects) fn has(&self, index: u32) -> bool {
         index < self.description.layout.pieces() && self.fetch.as_ref().is_none_or(|fetch| fetch.has(index))
     }
 }

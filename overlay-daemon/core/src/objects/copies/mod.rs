@@ -4,6 +4,8 @@
 //! promise to a peer. So each piece from the disk is verified, a damaged copy is dropped, and a daemon promises to keep
 //! a copy on its disk only after it has written that into the copy's manifest.
 
+pub(super) mod role;
+pub(super) mod swarm;
 mod disk;
 mod store;
 mod local_copy;
@@ -21,12 +23,12 @@ use overlay_protocol::time::Millis;
 pub(super) use store::Body;
 
 use self::disk::{Manifest, SavedState};
+use self::role::{RECONNECT_WAIT_MS, Role};
 use self::store::{Medium, Store};
+use self::swarm::Fetch;
 use super::context::Context;
-use super::events::Warning;
-use super::key::ObjectKey;
-use super::role::{RECONNECT_WAIT_MS, Role};
-use super::swarm::Fetch;
+use super::model::events::Warning;
+use super::model::key::ObjectKey;
 
 /// How many pieces one step of the scrub verifies.
 const SCRUB_PIECES: u32 = 64;

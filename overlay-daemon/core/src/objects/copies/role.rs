@@ -17,18 +17,18 @@ use std::collections::BTreeSet;
 
 use overlay_protocol::time::Millis;
 
-use super::events::StreamId;
+use crate::objects::model::events::StreamId;
 
 /// How long a keeper that has lost its partner waits for offers before it asks a peer. One that has a copy already
 /// needs no transfer.
-pub(super) const OFFER_WAIT_MS: u64 = 250;
+pub(in crate::objects) const OFFER_WAIT_MS: u64 = 250;
 /// How long it waits if the partner's stream has ended. If only a token has expired, the peer stream is back within a
 /// second.
-pub(super) const RECONNECT_WAIT_MS: u64 = 1_500;
+pub(in crate::objects) const RECONNECT_WAIT_MS: u64 = 1_500;
 
 /// The role of a copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Role {
+pub(in crate::objects) enum Role {
     /// The copy may be evicted.
     Cache,
     /// The copy may be the last one, so it stays until an audit has shown that a keeper exists.
@@ -41,38 +41,38 @@ pub(super) enum Role {
 
 /// The search for a partner. It goes in rounds, and each round asks every peer once.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct PartnerSearch {
+pub(in crate::objects) struct PartnerSearch {
     /// The peer that was asked and has not answered.
-    pub(super) asked: Option<StreamId>,
+    pub(in crate::objects) asked: Option<StreamId>,
     /// When the next peer is asked.
-    pub(super) next_at: Millis,
+    pub(in crate::objects) next_at: Millis,
     /// Whether it waits only until every peer has said whether it has the object. The wait may then end before
     /// `next_at`.
-    pub(super) awaits_offers: bool,
+    pub(in crate::objects) awaits_offers: bool,
     /// The peers that were asked in this round.
-    pub(super) tried: BTreeSet<StreamId>,
+    pub(in crate::objects) tried: BTreeSet<StreamId>,
     /// How many rounds have ended without a partner.
-    pub(super) failed_rounds: u32,
+    pub(in crate::objects) failed_rounds: u32,
     /// How often a peer has answered that it is busy.
-    pub(super) busy_answers: u32,
+    pub(in crate::objects) busy_answers: u32,
 }
 
 impl Role {
     /// A keeper that asks the first peer at this time.
-    pub(super) fn lone_keeper(next_at: Millis) -> Self {
+    pub(in crate::objects) fn lone_keeper(next_at: Millis) -> Self {
         Self::LoneKeeper(PartnerSearch { next_at, ..PartnerSearch::default() })
     }
 
-    pub(super) fn is_keeper(&self) -> bool {
+    pub(in crate::objects) fn is_keeper(&self) -> bool {
         matches!(self, Self::LoneKeeper(_) | Self::PairedKeeper(_))
     }
 
-    pub(super) fn partner_search(&self) -> Option<&PartnerSearch> {
+    pub(in crate::objects) fn partner_search(&self) -> Option<&PartnerSearch> {
         if let Self::LoneKeeper(search) = self { Some(search) } else { None }
     }
 
     /// The peer that is the partner, or was asked to be.
-    pub(super) fn partner(&self) -> Option<StreamId> {
+    pub(in crate::objects) fn partner(&self) -> Option<StreamId> {
         match self {
             Self::PairedKeeper(partner) => Some(*partner),
             Self::LoneKeeper(search) => search.asked,

@@ -72,7 +72,7 @@ impl Space {
 /// The bytes of one object. Its space is taken until [`Store::release`].
 #[derive(Debug)]
 #[must_use]
-pub(in crate::transfer) struct Body {
+pub(in crate::objects) struct Body {
     /// The number of its file, or none if it is in memory.
     file: Option<u64>,
     /// Its pieces, if it is in memory.

@@ -15,9 +15,9 @@ use std::ops::Range;
 
 use overlay_protocol::time::Millis;
 
-use super::events::StreamId;
-use super::peer_streams::PeerStreams;
-use super::pieces::{PieceSet, select, to_ranges};
+use crate::objects::context::peer_streams::PeerStreams;
+use crate::objects::model::events::StreamId;
+use crate::objects::model::pieces::{PieceSet, select, to_ranges};
 
 /// How many pieces beyond its first missing one a daemon requests: 32 MiB. Its clients read in order meanwhile.
 const LOOKAHEAD: u32 = 512;
@@ -37,9 +37,9 @@ const MIN_DEPTH: usize = 2;
 
 /// The pieces whose index leaves `remainder` when it is divided by `readers`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stripe {
-    pub(super) remainder: u32,
-    pub(super) readers: u32,
+pub(in crate::objects) struct Stripe {
+    pub(in crate::objects) remainder: u32,
+    pub(in crate::objects) readers: u32,
 }
 
 impl Stripe {
@@ -50,9 +50,9 @@ impl Stripe {
 
 /// Pieces to announce to a peer, or to request from it.
 #[derive(Debug)]
-pub(super) struct PeerPieces {
-    pub(super) stream: StreamId,
-    pub(super) ranges: Vec<Range<u32>>,
+pub(in crate::objects) struct PeerPieces {
+    pub(in crate::objects) stream: StreamId,
+    pub(in crate::objects) ranges: Vec<Range<u32>>,
 }
 
 /// A peer that has the object, or fetches it too.
@@ -75,7 +75,7 @@ impl SwarmPeer {
 
 /// The download of one object.
 #[derive(Debug)]
-pub(super) struct Fetch {
+pub(in crate::objects) struct Fetch {
     /// How many pieces the object has.
     pieces: u32,
     have: PieceSet,
@@ -89,11 +89,11 @@ pub(super) struct Fetch {
     /// When the last new piece arrived.
     progress_at: Millis,
     /// When each peer was asked to relay the object.
-    pub(super) relays: BTreeMap<StreamId, Millis>,
+    pub(in crate::objects) relays: BTreeMap<StreamId, Millis>,
 }
 
 impl Fetch {
-    pub(super) fn new(pieces: u32, now: Millis) -> Self {
+    pub(in crate::objects) fn new(pieces: u32, now: Millis) -> Self {
         let unstriped = if pieces <= SMALL_PIECES { 0..pieces } else { 0..0 };
         Self {
             pieces,
@@ -107,39 +107,39 @@ impl Fetch {
         }
     }
 
-    pub(super) fn has(&self, index: u32) -> bool {
+    pub(in crate::objects) fn has(&self, index: u32) -> bool {
         self.have.contains(index)
     }
 
-    pub(super) fn first_missing(&self) -> u32 {
+    pub(in crate::objects) fn first_missing(&self) -> u32 {
         self.have.first_missing()
     }
 
     /// The pieces that have arrived.
-    pub(super) fn ranges(&self) -> Vec<Range<u32>> {
+    pub(in crate::objects) fn ranges(&self) -> Vec<Range<u32>> {
         self.have.ranges()
     }
 
-    pub(super) fn is_complete(&self) -> bool {
+    pub(in crate::objects) fn is_complete(&self) -> bool {
         self.have.is_full()
     }
 
     /// Milliseconds since the last new piece.
-    pub(super) fn stalled_ms(&self, now: Millis) -> u64 {
+    pub(in crate::objects) fn stalled_ms(&self, now: Millis) -> u64 {
         now.since(self.progress_at)
     }
 
     /// Whether any request has made progress within this time.
-    pub(super) fn has_progress_within(&self, ms: u64, peer_streams: &PeerStreams, now: Millis) -> bool {
+    pub(in crate::objects) fn has_progress_within(&self, ms: u64, peer_streams: &PeerStreams, now: Millis) -> bool {
         !self.in_flight(ms, peer_streams, now).is_empty()
     }
 
-    pub(super) fn knows_peer(&self, stream: StreamId) -> bool {
+    pub(in crate::objects) fn knows_peer(&self, stream: StreamId) -> bool {
         self.peers.contains_key(&stream)
     }
 
     /// A peer announces pieces.
-    pub(super) fn handle_have(&mut self, stream: StreamId, ranges: Vec<Range<u32>>) {
+    pub(in crate::objects) fn handle_have(&mut self, stream: StreamId, ranges: Vec<Range<u32>>) {
         let peer = self.peer_mut(stream);
         for range in ranges {
             peer.has.insert(range);
@@ -147,7 +147,7 @@ impl Fetch {
     }
 
     /// A peer has all pieces. It names no stripe if it has only just finished its own fetch.
-    pub(super) fn handle_whole(&mut self, stream: StreamId, stripe: Option<Stripe>) {
+    pub(in crate::objects) fn handle_whole(&mut self, stream: StreamId, stripe: Option<Stripe>) {
         let peer = self.peer_mut(stream);
         peer.has.insert(0..u32::MAX);
         peer.stripe = stripe;
@@ -164,13 +164,13 @@ impl Fetch {
         self.peers.entry(stream).or_insert_with(new_peer)
     }
 
-    pub(super) fn remove_peer_stream(&mut self, stream: StreamId) {
+    pub(in crate::objects) fn remove_peer_stream(&mut self, stream: StreamId) {
         self.peers.remove(&stream);
         self.relays.remove(&stream);
     }
 
     /// Ends the request for a piece that a peer has sent. Returns whether there was one.
-    pub(super) fn end_request(&mut self, stream: StreamId, index: u32, now: Millis) -> bool {
+    pub(in crate::objects) fn end_request(&mut self, stream: StreamId, index: u32, now: Millis) -> bool {
         let Some(peer) = self.peers.get_mut(&stream) else { return false };
         let Some(requested_at) = peer.requests.remove(&index) else { return false };
         peer.max_depth = if now.since(requested_at) < SLOW_MS {
@@ -182,7 +182,7 @@ impl Fetch {
     }
 
     /// Notes that a piece is verified and stored.
-    pub(super) fn insert(&mut self, index: u32, now: Millis) {
+    pub(in crate::objects) fn insert(&mut self, index: u32, now: Millis) {
         self.have.insert(index..index + 1);
         self.unannounced.insert(index);
         self.progress_at = now;
@@ -190,7 +190,7 @@ impl Fetch {
     }
 
     /// The new pieces to announce to each peer. A peer is told only of those that it lacks.
-    pub(super) fn poll_announcements(&mut self) -> Vec<PeerPieces> {
+    pub(in crate::objects) fn poll_announcements(&mut self) -> Vec<PeerPieces> {
         let mut announcements = Vec::new();
         for (&stream, peer) in &self.peers {
             let lacking = self.unannounced.iter().copied().filter(|index| !peer.has.contains(*index));
@@ -205,7 +205,7 @@ impl Fetch {
 
     /// The pieces to request from each peer now. `fetches` is the number of all fetches, which share the peer streams
     /// and `max_in_flight` requests.
-    pub(super) fn poll_requests(
+    pub(in crate::objects) fn poll_requests(
         &mut self,
         peer_streams: &PeerStreams,
         fetches: usize,

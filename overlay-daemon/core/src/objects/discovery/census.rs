@@ -12,9 +12,9 @@ use overlay_protocol::identity::Incarnation;
 use overlay_protocol::object::{CensusId, Counted, ObjectRecord, Subject, Tally};
 use overlay_protocol::time::Millis;
 
-use super::context::Context;
-use super::events::StreamId;
-use super::key::ObjectKey;
+use crate::objects::context::Context;
+use crate::objects::model::events::StreamId;
+use crate::objects::model::key::ObjectKey;
 
 /// A census ends as incomplete after this time. A peer that has died never answers.
 const TIMEOUT_MS: u64 = 5_000;
@@ -26,14 +26,14 @@ const INCOMPLETE: Tally = Tally { found: 0, state: Counted::Some };
 
 /// What a census asks.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Question {
-    pub(super) key: ObjectKey,
-    pub(super) subject: Subject,
+pub(in crate::objects) struct Question {
+    pub(in crate::objects) key: ObjectKey,
+    pub(in crate::objects) subject: Subject,
 }
 
 /// Whether a census counts this daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum OwnAnswer {
+pub(in crate::objects) enum OwnAnswer {
     Yes,
     No,
 }
@@ -74,26 +74,31 @@ impl OpenCensus {
 
 /// The censuses that wait for answers, and the results of this daemon's own.
 #[derive(Debug)]
-pub(super) struct Censuses {
+pub(in crate::objects) struct Censuses {
     /// The id of the last census that this daemon began.
     last_id: CensusId,
     open: BTreeMap<CensusId, OpenCensus>,
 }
 
 impl Censuses {
-    pub(super) fn new(daemon: Incarnation) -> Self {
+    pub(in crate::objects) fn new(daemon: Incarnation) -> Self {
         Self { last_id: CensusId { daemon, number: 0 }, open: BTreeMap::new() }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::objects) fn is_empty(&self) -> bool {
         self.open.is_empty()
     }
 
-    pub(super) fn is_open(&self, id: CensusId) -> bool {
+    pub(in crate::objects) fn is_open(&self, id: CensusId) -> bool {
         self.open.contains_key(&id)
     }
 
-    pub(super) fn begin(&mut self, cx: &mut Context, question: Question, own_answer: OwnAnswer) -> CensusId {
+    pub(in crate::objects) fn begin(
+        &mut self,
+        cx: &mut Context,
+        question: Question,
+        own_answer: OwnAnswer,
+    ) -> CensusId {
         self.last_id.number = self.last_id.number.wrapping_add(1);
         self.pass_on(cx, self.last_id, None, question, own_answer);
         self.last_id
@@ -102,7 +107,7 @@ impl Censuses {
     /// What one of this daemon's own censuses has found so far. Once that is final, the census is forgotten.
     ///
     /// A caller may stop polling earlier. The census then stays until its timeout, so that it is not counted again.
-    pub(super) fn poll_result(&mut self, id: CensusId) -> Tally {
+    pub(in crate::objects) fn poll_result(&mut self, id: CensusId) -> Tally {
         let Some(census) = self.open.get(&id) else { return INCOMPLETE };
         let result = Tally { found: census.found, state: census.state() };
         if result.state != Counted::Pending {
@@ -112,7 +117,7 @@ impl Censuses {
     }
 
     /// A peer passes a census on to this daemon.
-    pub(super) fn handle_census(
+    pub(in crate::objects) fn handle_census(
         &mut self,
         cx: &mut Context,
         stream: StreamId,
@@ -166,7 +171,13 @@ impl Censuses {
     }
 
     /// A peer answers a census. More answers follow while its state is pending.
-    pub(super) fn handle_answer(&mut self, cx: &mut Context, stream: StreamId, id: CensusId, answer: Tally) {
+    pub(in crate::objects) fn handle_answer(
+        &mut self,
+        cx: &mut Context,
+        stream: StreamId,
+        id: CensusId,
+        answer: Tally,
+    ) {
         let Some(census) = self.open.get_mut(&id).filter(|census| census.awaited.contains(&stream)) else { return };
         census.found = census.found.saturating_add(answer.found).min(Tally::ENOUGH);
         if answer.state != Counted::Pending {
@@ -195,14 +206,14 @@ impl Censuses {
     }
 
     /// A peer stream has ended. The censuses that wait for it are incomplete.
-    pub(super) fn remove_peer_stream(&mut self, cx: &mut Context, stream: StreamId) {
+    pub(in crate::objects) fn remove_peer_stream(&mut self, cx: &mut Context, stream: StreamId) {
         let ids: Vec<CensusId> = self.open.keys().copied().collect();
         for id in ids {
             self.handle_answer(cx, stream, id, INCOMPLETE);
         }
     }
 
-    pub(super) fn expire(&mut self, now: Millis) {
+    pub(in crate::objects) fn expire(&mut self, now: Millis) {
         self.open.retain(|_, census| now.since(census.began_at) < TIMEOUT_MS);
     }
 }

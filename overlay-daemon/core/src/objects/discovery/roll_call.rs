@@ -11,10 +11,10 @@ use overlay_protocol::identity::{Incarnation, TenantId};
 use overlay_protocol::object::{CensusId, Counted, ObjectName, ObjectRecord};
 use overlay_protocol::time::Millis;
 
-use super::context::Context;
-use super::copies::Copies;
-use super::events::StreamId;
-use super::key::ObjectKey;
+use crate::objects::context::Context;
+use crate::objects::copies::Copies;
+use crate::objects::model::events::StreamId;
+use crate::objects::model::key::ObjectKey;
 
 /// A roll call ends as incomplete after this time.
 const TIMEOUT_MS: u64 = 5_000;
@@ -23,18 +23,18 @@ const MAX_OPEN: usize = 64;
 
 /// The objects that a roll call asks about: at most [`overlay_protocol::object::MAX_CALLED`].
 #[derive(Debug)]
-pub(super) struct Roll {
-    pub(super) tenant: TenantId,
-    pub(super) names: Vec<ObjectName>,
+pub(in crate::objects) struct Roll {
+    pub(in crate::objects) tenant: TenantId,
+    pub(in crate::objects) names: Vec<ObjectName>,
 }
 
 /// What a roll call has shown.
 #[derive(Debug, Default)]
-pub(super) struct RollCallResult {
+pub(in crate::objects) struct RollCallResult {
     /// The objects of which some daemon has a whole copy.
-    pub(super) found: BTreeSet<ObjectName>,
+    pub(in crate::objects) found: BTreeSet<ObjectName>,
     /// Whether every daemon has answered.
-    pub(super) is_complete: bool,
+    pub(in crate::objects) is_complete: bool,
 }
 
 /// A roll call that this daemon has begun or passed on.
@@ -53,29 +53,29 @@ struct OpenRollCall {
 
 /// The roll calls that wait for answers, and the result of this daemon's own.
 #[derive(Debug)]
-pub(super) struct RollCalls {
+pub(in crate::objects) struct RollCalls {
     /// The id of the last roll call that this daemon began.
     last_id: CensusId,
     open: BTreeMap<CensusId, OpenRollCall>,
 }
 
 impl RollCalls {
-    pub(super) fn new(daemon: Incarnation) -> Self {
+    pub(in crate::objects) fn new(daemon: Incarnation) -> Self {
         Self { last_id: CensusId { daemon, number: 0 }, open: BTreeMap::new() }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::objects) fn is_empty(&self) -> bool {
         self.open.is_empty()
     }
 
-    pub(super) fn begin(&mut self, cx: &mut Context, copies: &Copies, roll: Roll) -> CensusId {
+    pub(in crate::objects) fn begin(&mut self, cx: &mut Context, copies: &Copies, roll: Roll) -> CensusId {
         self.last_id.number = self.last_id.number.wrapping_add(1);
         self.pass_on(cx, copies, self.last_id, None, roll);
         self.last_id
     }
 
     /// Ends one of this daemon's own roll calls, and returns its result. Returns None while it waits for answers.
-    pub(super) fn poll_result(&mut self, id: CensusId) -> Option<RollCallResult> {
+    pub(in crate::objects) fn poll_result(&mut self, id: CensusId) -> Option<RollCallResult> {
         if self.open.get(&id).is_some_and(|call| !call.awaited.is_empty()) {
             return None;
         }
@@ -87,7 +87,7 @@ impl RollCalls {
     }
 
     /// A peer passes a roll call on to this daemon.
-    pub(super) fn handle_call(
+    pub(in crate::objects) fn handle_call(
         &mut self,
         cx: &mut Context,
         copies: &Copies,
@@ -132,7 +132,7 @@ impl RollCalls {
         self.open.insert(id, call);
     }
 
-    pub(super) fn handle_answer(
+    pub(in crate::objects) fn handle_answer(
         &mut self,
         cx: &mut Context,
         stream: StreamId,
@@ -165,14 +165,14 @@ impl RollCalls {
     }
 
     /// A peer stream has ended. The roll calls that wait for it are incomplete.
-    pub(super) fn remove_peer_stream(&mut self, cx: &mut Context, stream: StreamId) {
+    pub(in crate::objects) fn remove_peer_stream(&mut self, cx: &mut Context, stream: StreamId) {
         let ids: Vec<CensusId> = self.open.keys().copied().collect();
         for id in ids {
             self.handle_answer(cx, stream, id, Counted::Some, Vec::new());
         }
     }
 
-    pub(super) fn expire(&mut self, now: Millis) {
+    pub(in crate::objects) fn expire(&mut self, now: Millis) {
         self.open.retain(|_, call| now.since(call.began_at) < TIMEOUT_MS);
     }
 }

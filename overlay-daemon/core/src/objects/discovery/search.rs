@@ -12,16 +12,16 @@ use overlay_protocol::identity::TenantId;
 use overlay_protocol::object::{Description, ObjectRecord, Offer, Subject};
 use overlay_protocol::time::Millis;
 
-use super::context::Context;
-use super::copies::{Copies, LocalCopy};
-use super::events::StreamId;
-use super::key::ObjectKey;
+use crate::objects::context::Context;
+use crate::objects::copies::{Copies, LocalCopy};
+use crate::objects::model::events::StreamId;
+use crate::objects::model::key::ObjectKey;
 
 /// The hops of a query that the peers don't pass on.
-pub(super) const PEERS_ONLY: u8 = 0;
+pub(in crate::objects) const PEERS_ONLY: u8 = 0;
 /// The hops of a query for the whole mesh: half way round a ring of 100 daemons, and a little more. Larger meshes are
 /// not rings.
-pub(super) const MAX_HOPS: u8 = 64;
+pub(in crate::objects) const MAX_HOPS: u8 = 64;
 /// How long a query stays open, and an offer holds.
 const VALID_MS: u16 = 3_000;
 /// How often a query is repeated while somebody waits.
@@ -31,12 +31,12 @@ const MAX_QUERIES: usize = 1_024;
 
 /// What a peer has offered.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Route {
-    pub(super) stream: StreamId,
+pub(in crate::objects) struct Route {
+    pub(in crate::objects) stream: StreamId,
     /// The hops from the peer to a whole copy. It is 0 if the peer has one itself.
-    pub(super) distance: u8,
+    pub(in crate::objects) distance: u8,
     /// Whether the peer is a keeper.
-    pub(super) is_keeper: bool,
+    pub(in crate::objects) is_keeper: bool,
     expires_at: Millis,
 }
 
@@ -133,37 +133,37 @@ fn offer_of(copy: &LocalCopy) -> Offer {
 
 /// The open queries.
 #[derive(Debug, Default)]
-pub(super) struct Search {
+pub(in crate::objects) struct Search {
     queries: BTreeMap<ObjectKey, Query>,
 }
 
 impl Search {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::objects) fn is_empty(&self) -> bool {
         self.queries.is_empty()
     }
 
     /// What a peer has offered.
-    pub(super) fn route(&self, key: ObjectKey, stream: StreamId) -> Option<Route> {
+    pub(in crate::objects) fn route(&self, key: ObjectKey, stream: StreamId) -> Option<Route> {
         self.queries.get(&key)?.routes.get(&stream).copied()
     }
 
     /// Whether a peer has said that it has no copy.
-    pub(super) fn is_denied_by(&self, key: ObjectKey, stream: StreamId) -> bool {
+    pub(in crate::objects) fn is_denied_by(&self, key: ObjectKey, stream: StreamId) -> bool {
         self.queries.get(&key).is_some_and(|query| query.denials.contains_key(&stream))
     }
 
-    pub(super) fn has_heard_from(&self, key: ObjectKey, stream: StreamId) -> bool {
+    pub(in crate::objects) fn has_heard_from(&self, key: ObjectKey, stream: StreamId) -> bool {
         self.is_denied_by(key, stream) || self.route(key, stream).is_some()
     }
 
     /// The peer that is nearest to a whole copy, of those that `may_use` allows.
-    pub(super) fn nearest(&self, key: ObjectKey, may_use: impl Fn(StreamId) -> bool) -> Option<StreamId> {
+    pub(in crate::objects) fn nearest(&self, key: ObjectKey, may_use: impl Fn(StreamId) -> bool) -> Option<StreamId> {
         let route = self.queries.get(&key)?.best_route(may_use)?;
         Some(route.stream)
     }
 
     /// The nearest whole copy that is known, here or elsewhere.
-    pub(super) fn offer(&self, cx: &Context, copies: &Copies, key: ObjectKey) -> Option<Offer> {
+    pub(in crate::objects) fn offer(&self, cx: &Context, copies: &Copies, key: ObjectKey) -> Option<Offer> {
         if let Some(copy) = copies.whole(key) {
             return Some(offer_of(copy));
         }
@@ -174,13 +174,13 @@ impl Search {
     }
 
     /// Searches for an object. Callers may repeat this at any rate, since it sends Find only when that is due.
-    pub(super) fn ask(&mut self, cx: &mut Context, key: ObjectKey, hops: u8) {
+    pub(in crate::objects) fn ask(&mut self, cx: &mut Context, key: ObjectKey, hops: u8) {
         let query = self.queries.entry(key).or_default();
         query.send_if_due(cx, key, hops, REPEAT_MS);
     }
 
     /// Sends the open queries to a new peer stream.
-    pub(super) fn handle_peer_stream(&self, cx: &mut Context, stream: StreamId, tenant: TenantId) {
+    pub(in crate::objects) fn handle_peer_stream(&self, cx: &mut Context, stream: StreamId, tenant: TenantId) {
         for (key, query) in self.queries.iter().filter(|(key, _)| key.tenant == tenant) {
             if let Some(sent) = query.last_sent {
                 cx.peer_streams.send(stream, &ObjectRecord::Find(key.name, sent.hops));
@@ -189,13 +189,13 @@ impl Search {
     }
 
     /// A peer has just got a whole copy. If a query still has no route, that peer is asked again.
-    pub(super) fn handle_done(&self, cx: &mut Context, stream: StreamId, key: ObjectKey) {
+    pub(in crate::objects) fn handle_done(&self, cx: &mut Context, stream: StreamId, key: ObjectKey) {
         if self.queries.get(&key).is_some_and(|query| query.routes.is_empty()) {
             cx.peer_streams.send(stream, &ObjectRecord::Find(key.name, PEERS_ONLY));
         }
     }
 
-    pub(super) fn handle_find(
+    pub(in crate::objects) fn handle_find(
         &mut self,
         cx: &mut Context,
         copies: &Copies,
@@ -219,13 +219,19 @@ impl Search {
         query.answer_askers(cx);
     }
 
-    pub(super) fn handle_not_here(&mut self, stream: StreamId, key: ObjectKey, now: Millis) {
+    pub(in crate::objects) fn handle_not_here(&mut self, stream: StreamId, key: ObjectKey, now: Millis) {
         if let Some(query) = self.queries.get_mut(&key) {
             query.denials.insert(stream, now.after(VALID_MS.into()));
         }
     }
 
-    pub(super) fn handle_offer(&mut self, cx: &mut Context, stream: StreamId, key: ObjectKey, offer: &Offer) {
+    pub(in crate::objects) fn handle_offer(
+        &mut self,
+        cx: &mut Context,
+        stream: StreamId,
+        key: ObjectKey,
+        offer: &Offer,
+    ) {
         if offer.distance > MAX_HOPS || !cx.is_alive(key, &offer.description) {
             return;
         }
@@ -238,7 +244,7 @@ impl Search {
     }
 
     /// A census has lengthened the lifetime of an object. Later offers name the new one.
-    pub(super) fn lengthen(&mut self, key: ObjectKey, subject: Subject) {
+    pub(in crate::objects) fn lengthen(&mut self, key: ObjectKey, subject: Subject) {
         if let Some(query) = self.queries.get_mut(&key)
             && let Some(description) = &mut query.description
         {
@@ -246,24 +252,24 @@ impl Search {
         }
     }
 
-    pub(super) fn forget_route(&mut self, key: ObjectKey, stream: StreamId) {
+    pub(in crate::objects) fn forget_route(&mut self, key: ObjectKey, stream: StreamId) {
         if let Some(query) = self.queries.get_mut(&key) {
             query.routes.remove(&stream);
         }
     }
 
-    pub(super) fn forget(&mut self, key: ObjectKey) {
+    pub(in crate::objects) fn forget(&mut self, key: ObjectKey) {
         self.queries.remove(&key);
     }
 
-    pub(super) fn remove_peer_stream(&mut self, stream: StreamId) {
+    pub(in crate::objects) fn remove_peer_stream(&mut self, stream: StreamId) {
         for query in self.queries.values_mut() {
             query.routes.remove(&stream);
             query.askers.remove(&stream);
         }
     }
 
-    pub(super) fn expire(&mut self, now: Millis) {
+    pub(in crate::objects) fn expire(&mut self, now: Millis) {
         for query in self.queries.values_mut() {
             query.expire(now);
         }

@@ -1,4 +1,4 @@
-//! The engine runs on a thread of its own, and shares no state with the node. These types are all that passes between
+//! The engine runs on a thread of its own, and shares no state with the `Daemon`. These types are all that passes between
 //! the two: events in, and commands, warnings and statistics out.
 
 use bytes::Bytes;
@@ -18,7 +18,7 @@ pub struct StreamId {
     pub corr_id: u64,
 }
 
-/// What a stream is for. The node has checked that its token allows that.
+/// What a stream is for. The `Daemon` has checked that its token allows that.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// The stream leads to a peer.
@@ -75,7 +75,7 @@ pub struct Naming {
     pub number: u64,
 }
 
-/// What the node tells the engine.
+/// What the `Daemon` tells the engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A stream is open.
@@ -100,7 +100,7 @@ pub enum Event {
     Drain,
 }
 
-/// What the engine asks the node to do.
+/// What the engine asks the `Daemon` to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Send a record.

@@ -8,9 +8,9 @@ use super::events::Naming;
 
 /// An object of a tenant. Keys sort by tenant first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ObjectKey {
-    pub(super) tenant: TenantId,
-    pub(super) name: ObjectName,
+pub(in crate::objects) struct ObjectKey {
+    pub(in crate::objects) tenant: TenantId,
+    pub(in crate::objects) name: ObjectName,
 }
 
 impl From<Naming> for ObjectKey {

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 /// A set of an object's pieces.
 #[derive(Clone, Debug)]
-pub(super) struct PieceSet {
+pub(in crate::objects) struct PieceSet {
     /// Bit `b` of word `w` stands for piece `64 * w + b`.
     words: Vec<u64>,
     /// How many pieces the object has.
@@ -15,17 +15,17 @@ pub(super) struct PieceSet {
 
 impl PieceSet {
     /// The empty set, for an object with this many pieces.
-    pub(super) fn new(pieces: u32) -> Self {
+    pub(in crate::objects) fn new(pieces: u32) -> Self {
         Self { words: vec![0; pieces.div_ceil(u64::BITS) as usize], pieces, first_missing: 0 }
     }
 
-    pub(super) fn contains(&self, index: u32) -> bool {
+    pub(in crate::objects) fn contains(&self, index: u32) -> bool {
         let bit = 1 << (index % u64::BITS);
         self.word(index / u64::BITS) & bit != 0
     }
 
     /// Adds pieces. It ignores those beyond the end of the object.
-    pub(super) fn insert(&mut self, range: Range<u32>) {
+    pub(in crate::objects) fn insert(&mut self, range: Range<u32>) {
         let start = range.start.max(self.first_missing);
         let end = range.end.min(self.pieces);
         for index in start..end {
@@ -37,27 +37,27 @@ impl PieceSet {
     }
 
     /// The lowest index that is not in the set. For a full set, that is the number of pieces.
-    pub(super) fn first_missing(&self) -> u32 {
+    pub(in crate::objects) fn first_missing(&self) -> u32 {
         self.first_missing
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(in crate::objects) fn is_full(&self) -> bool {
         self.first_missing == self.pieces
     }
 
     /// The bits of the 64 pieces from `64 * number` on.
-    pub(super) fn word(&self, number: u32) -> u64 {
+    pub(in crate::objects) fn word(&self, number: u32) -> u64 {
         self.words.get(number as usize).copied().unwrap_or(0)
     }
 
-    pub(super) fn ranges(&self) -> Vec<Range<u32>> {
+    pub(in crate::objects) fn ranges(&self) -> Vec<Range<u32>> {
         to_ranges((0..self.pieces).filter(|index| self.contains(*index)))
     }
 }
 
 /// The pieces of a computed set that are within `range`, in ascending order. `word` computes what [`PieceSet::word`]
 /// would return for that set.
-pub(super) fn select(range: Range<u32>, word: impl Fn(u32) -> u64) -> impl Iterator<Item = u32> {
+pub(in crate::objects) fn select(range: Range<u32>, word: impl Fn(u32) -> u64) -> impl Iterator<Item = u32> {
     let word_numbers = range.start / u64::BITS..range.end.div_ceil(u64::BITS);
     let pieces_of = move |number| set_bits(word(number)).map(move |bit| number * u64::BITS + bit);
     word_numbers.flat_map(pieces_of).filter(move |index| range.contains(index))

@@ -16,17 +16,17 @@ use overlay_protocol::object::{CensusId, Counted, Description, ObjectRecord, Off
 use overlay_protocol::status::{Refusal, Rejection, Status};
 use overlay_protocol::time::Millis;
 
-use super::census::Question;
-use super::context::STOPPING;
-use super::events::StreamId;
-use super::keepers::{self, MAX_ROUNDS};
-use super::key::ObjectKey;
-use super::leases;
 use super::lookup::{Access, Lookup, LookupResult, NO_PEER, unavailable};
-use super::pass_through::Requester;
-use super::receive::{self, ABANDONED_MS};
-use super::state::State;
 use super::upload::{Lifetime, Upload};
+use crate::objects::context::STOPPING;
+use crate::objects::discovery::census::Question;
+use crate::objects::model::events::StreamId;
+use crate::objects::model::key::ObjectKey;
+use crate::objects::pass_through::Requester;
+use crate::objects::retention::keepers::{self, MAX_ROUNDS};
+use crate::objects::retention::leases;
+use crate::objects::state::State;
+use crate::objects::transfer::receive::{self, ABANDONED_MS};
 use crate::routine::NO_SUCH_OBJECT;
 
 /// A client that has neither sent nor read a piece for this long loses its stream, and the space that it holds.

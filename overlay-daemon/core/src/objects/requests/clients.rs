@@ -10,13 +10,13 @@ use overlay_protocol::object::{Holding, ObjectRecord, WINDOW_PIECES};
 use overlay_protocol::status::{Refusal, Rejection};
 
 use super::client::{Client, Goal, Stage, Step, StepOutcome};
-use super::context::STOPPING;
-use super::events::{Command, Purpose, StreamId};
-use super::key::ObjectKey;
 use super::lookup::{Lookup, unavailable};
-use super::role::Role;
-use super::state::State;
 use super::upload::{Lifetime, Upload, check_ttl};
+use crate::objects::context::STOPPING;
+use crate::objects::copies::role::Role;
+use crate::objects::model::events::{Command, Purpose, StreamId};
+use crate::objects::model::key::ObjectKey;
+use crate::objects::state::State;
 
 /// The most streams of clients. Further ones are refused.
 const MAX_CLIENTS: usize = 256;
@@ -24,17 +24,17 @@ const MAX_CLIENTS: usize = 256;
 const TOO_MANY: Rejection = unavailable("the daemon serves 256 requests for objects already: send fewer at a time");
 
 #[derive(Debug, Default)]
-pub(super) struct Clients {
+pub(in crate::objects) struct Clients {
     streams: BTreeMap<StreamId, Client>,
 }
 
 impl Clients {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::objects) fn is_empty(&self) -> bool {
         self.streams.is_empty()
     }
 
     /// Begins a client's request, or refuses it.
-    pub(super) fn open(&mut self, state: &mut State, id: StreamId, tenant: TenantId, purpose: Purpose) {
+    pub(in crate::objects) fn open(&mut self, state: &mut State, id: StreamId, tenant: TenantId, purpose: Purpose) {
         if let Err(refusal) = self.try_open(state, id, tenant, purpose) {
             reject(state, id, refusal);
         }
@@ -82,26 +82,32 @@ impl Clients {
     }
 
     /// A client has closed its stream.
-    pub(super) fn handle_closed(&mut self, state: &mut State, id: StreamId) {
+    pub(in crate::objects) fn handle_closed(&mut self, state: &mut State, id: StreamId) {
         self.remove(state, id);
         self.update_pins(state);
     }
 
-    pub(super) fn handle_record(&mut self, state: &mut State, id: StreamId, payload: Bytes) {
+    pub(in crate::objects) fn handle_record(&mut self, state: &mut State, id: StreamId, payload: Bytes) {
         let Some(client) = self.streams.get_mut(&id) else { return };
         let step = client.handle_record(state, ObjectRecord::decode(payload));
         self.end_if_last(state, id, step);
     }
 
     /// Offers a piece that passes through to each client.
-    pub(super) fn handle_passing_piece(&mut self, state: &mut State, key: ObjectKey, index: u32, piece: &ObjectRecord) {
+    pub(in crate::objects) fn handle_passing_piece(
+        &mut self,
+        state: &mut State,
+        key: ObjectKey,
+        index: u32,
+        piece: &ObjectRecord,
+    ) {
         for client in self.streams.values_mut() {
             client.handle_passing_piece(state, key, index, piece);
         }
     }
 
     /// Answers the clients as far as that is possible now.
-    pub(super) fn advance(&mut self, state: &mut State) {
+    pub(in crate::objects) fn advance(&mut self, state: &mut State) {
         let ids: Vec<StreamId> = self.streams.keys().copied().collect();
         for id in ids {
             let Some(client) = self.streams.get_mut(&id) else { continue };

@@ -6,10 +6,10 @@ use overlay_protocol::object::{CensusId, Counted, Offer, Subject};
 use overlay_protocol::status::{Refusal, Rejection, Status};
 use overlay_protocol::time::Millis;
 
-use super::census::{OwnAnswer, Question};
-use super::key::ObjectKey;
-use super::search::{MAX_HOPS, PEERS_ONLY};
-use super::state::State;
+use crate::objects::discovery::census::{OwnAnswer, Question};
+use crate::objects::discovery::search::{MAX_HOPS, PEERS_ONLY};
+use crate::objects::model::key::ObjectKey;
+use crate::objects::state::State;
 
 /// How long only the peers are asked for an object, before the whole mesh is.
 const PEERS_ONLY_MS: u64 = 20;

@@ -12,9 +12,9 @@ use overlay_protocol::object::{
 };
 use overlay_protocol::status::{Refusal, Rejection, Status};
 
-use super::copies::{Body, Copies, Uploaded};
-use super::key::ObjectKey;
-use super::state::State;
+use crate::objects::copies::{Body, Copies, Uploaded};
+use crate::objects::model::key::ObjectKey;
+use crate::objects::state::State;
 
 /// Where the lifetime of an upload comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

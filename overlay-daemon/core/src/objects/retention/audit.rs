@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 
 use overlay_protocol::object::{CensusId, Counted, Subject};
 
-use super::census::{OwnAnswer, Question};
-use super::key::ObjectKey;
-use super::role::{OFFER_WAIT_MS, Role};
-use super::search::PEERS_ONLY;
-use super::state::State;
+use crate::objects::copies::role::{OFFER_WAIT_MS, Role};
+use crate::objects::discovery::census::{OwnAnswer, Question};
+use crate::objects::discovery::search::PEERS_ONLY;
+use crate::objects::model::key::ObjectKey;
+use crate::objects::state::State;
 
 /// How many caches are audited at a time. The others wait.
 const MAX_AUDITS: usize = 32;
@@ -53,13 +53,13 @@ impl Audit {
 
 /// The audits that are under way.
 #[derive(Debug, Default)]
-pub(super) struct Audits {
+pub(in crate::objects) struct Audits {
     running: BTreeMap<ObjectKey, Audit>,
 }
 
 impl Audits {
     /// Has all caches audited anew. A peer stream has ended, so a keeper that has answered before may be gone.
-    pub(super) fn restart(&mut self, state: &mut State) {
+    pub(in crate::objects) fn restart(&mut self, state: &mut State) {
         self.running.clear();
         for (_, copy) in state.copies.iter_mut() {
             if copy.role == Role::Cache {
@@ -68,7 +68,7 @@ impl Audits {
         }
     }
 
-    pub(super) fn advance(&mut self, state: &mut State) {
+    pub(in crate::objects) fn advance(&mut self, state: &mut State) {
         for (key, audit) in std::mem::take(&mut self.running) {
             if let Some(audit) = audit.advance(state, key) {
                 self.running.insert(key, audit);

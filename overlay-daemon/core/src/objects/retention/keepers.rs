@@ -17,15 +17,15 @@
 use overlay_protocol::backoff::Jitter;
 use overlay_protocol::object::{Description, ObjectRecord};
 
-use super::context::Context;
-use super::copies::LocalCopy;
-use super::events::{Peers, StreamId};
-use super::key::ObjectKey;
 use super::leases;
-use super::receive;
-use super::role::{OFFER_WAIT_MS, PartnerSearch, Role};
-use super::search::{PEERS_ONLY, Search};
-use super::state::State;
+use crate::objects::context::Context;
+use crate::objects::copies::LocalCopy;
+use crate::objects::copies::role::{OFFER_WAIT_MS, PartnerSearch, Role};
+use crate::objects::discovery::search::{PEERS_ONLY, Search};
+use crate::objects::model::events::{Peers, StreamId};
+use crate::objects::model::key::ObjectKey;
+use crate::objects::state::State;
+use crate::objects::transfer::receive;
 
 /// For how many objects a Keep may be unanswered at the same time. The other objects wait.
 const MAX_UNANSWERED: usize = 8;
@@ -40,10 +40,10 @@ const MAX_DOUBLINGS: u32 = 5;
 /// How often a peer is asked again after Busy. That adds up to a minute.
 const MAX_BUSY_ANSWERS: u32 = 240;
 /// A `put` fails after this many rounds, which take nearly four seconds.
-pub(super) const MAX_ROUNDS: u32 = 5;
+pub(in crate::objects) const MAX_ROUNDS: u32 = 5;
 
 /// A client has put an object, so this daemon keeps it. A partner from before must confirm the new lifetime.
-pub(super) fn handle_put(state: &mut State, key: ObjectKey) {
+pub(in crate::objects) fn handle_put(state: &mut State, key: ObjectKey) {
     let State { cx, copies, search, .. } = state;
     let Some(copy) = copies.get_mut(key) else { return };
     cx.peer_streams.broadcast(key.tenant, &ObjectRecord::Done(key.name));
@@ -59,13 +59,13 @@ pub(super) fn handle_put(state: &mut State, key: ObjectKey) {
 }
 
 /// A fetched copy has become whole.
-pub(super) fn handle_whole(state: &mut State, key: ObjectKey) {
+pub(in crate::objects) fn handle_whole(state: &mut State, key: ObjectKey) {
     state.cx.peer_streams.broadcast(key.tenant, &ObjectRecord::Done(key.name));
     confirm_to_partner(state, key, Role::Cache);
 }
 
 /// Asks peers to keep the objects that lack their second keeper.
-pub(super) fn find_partners(state: &mut State) {
+pub(in crate::objects) fn find_partners(state: &mut State) {
     let mut unanswered = 0;
     let mut due = Vec::new();
     for (key, copy) in state.copies.iter() {
@@ -98,7 +98,7 @@ fn is_next_peer_due(state: &State, key: ObjectKey, partner_search: &PartnerSearc
 }
 
 /// Whether an object is spare, and no peer has wanted it.
-pub(super) fn is_given_up(cx: &Context, key: ObjectKey, copy: &LocalCopy) -> bool {
+pub(in crate::objects) fn is_given_up(cx: &Context, key: ObjectKey, copy: &LocalCopy) -> bool {
     let Some(partner_search) = copy.role.partner_search() else { return false };
     let has_failed = partner_search.failed_rounds > 0 && partner_search.asked.is_none();
     has_failed && cx.is_spare(key, &copy.description)
@@ -157,7 +157,7 @@ impl PeerCopy {
 ///
 /// The farthest peers come first, and among these the ones that need no transfer. Ties are broken by rendezvous
 /// hashing, so all daemons have the same order for an object, and two lone keepers choose each other.
-pub(super) fn eligible_partners(state: &State, key: ObjectKey) -> Vec<StreamId> {
+pub(in crate::objects) fn eligible_partners(state: &State, key: ObjectKey) -> Vec<StreamId> {
     let peer_streams = &state.cx.peer_streams;
     // For an object that was accepted, a second copy nearby is better than none.
     let is_accepted = state.copies.get(key).is_some_and(|copy| !copy.is_provisional);
@@ -184,7 +184,7 @@ fn release_leaving_peers(state: &mut State, key: ObjectKey) {
 }
 
 /// A peer asks this daemon to be its partner, or tells its partner of another `put`.
-pub(super) fn handle_keep(state: &mut State, stream: StreamId, key: ObjectKey, description: &Description) {
+pub(in crate::objects) fn handle_keep(state: &mut State, stream: StreamId, key: ObjectKey, description: &Description) {
     if !receive::may_fetch(state, key) {
         state.cx.peer_streams.send(stream, &ObjectRecord::Busy(key.name));
         return;
@@ -262,7 +262,7 @@ fn confirm_to_partner(state: &mut State, key: ObjectKey, role_if_unsaved: Role) 
 }
 
 /// A peer says that it keeps a whole copy together with this daemon. It is corrected if that is not so any more.
-pub(super) fn handle_kept(state: &mut State, stream: StreamId, key: ObjectKey) {
+pub(in crate::objects) fn handle_kept(state: &mut State, stream: StreamId, key: ObjectKey) {
     match state.copies.get(key).map(|copy| &copy.role) {
         None | Some(Role::Cache | Role::UnauditedCache) => {
             state.cx.peer_streams.send(stream, &ObjectRecord::Refuse(key.name))
@@ -287,7 +287,7 @@ fn pair(state: &mut State, stream: StreamId, key: ObjectKey) {
 }
 
 /// A peer says that this daemon need not keep an object. That counts only from the partner, or the peer that was asked.
-pub(super) fn handle_release(state: &mut State, stream: StreamId, key: ObjectKey) {
+pub(in crate::objects) fn handle_release(state: &mut State, stream: StreamId, key: ObjectKey) {
     let Some(copy) = state.copies.get_mut(key) else { return };
     if copy.role.partner() != Some(stream) {
         return;
@@ -309,7 +309,7 @@ fn search_awaiting(state: &mut State, stream: StreamId, key: ObjectKey) -> Optio
 
 /// The peer that was asked is probably about to pair with another one, and will then answer Release. So it is asked
 /// again. Turning to a third peer would make four keepers.
-pub(super) fn handle_busy(state: &mut State, stream: StreamId, key: ObjectKey) {
+pub(in crate::objects) fn handle_busy(state: &mut State, stream: StreamId, key: ObjectKey) {
     let now = state.cx.time.now;
     let Some(partner_search) = search_awaiting(state, stream, key) else { return };
     if partner_search.busy_answers < MAX_BUSY_ANSWERS {
@@ -321,7 +321,7 @@ pub(super) fn handle_busy(state: &mut State, stream: StreamId, key: ObjectKey) {
 }
 
 /// A peer requests pieces. If it was asked to keep the object, it is making progress, and its timeout begins anew.
-pub(super) fn handle_read(state: &mut State, stream: StreamId, key: ObjectKey) {
+pub(in crate::objects) fn handle_read(state: &mut State, stream: StreamId, key: ObjectKey) {
     let now = state.cx.time.now;
     if let Some(partner_search) = search_awaiting(state, stream, key) {
         partner_search.next_at = now.after(ANSWER_TIMEOUT_MS);
@@ -330,7 +330,7 @@ pub(super) fn handle_read(state: &mut State, stream: StreamId, key: ObjectKey) {
 
 /// A peer cannot keep an object with this daemon. If it was the partner, the search for another begins after `wait_ms`.
 /// If it was only asked, the next peer is asked at once.
-pub(super) fn lose_partner(state: &mut State, stream: StreamId, key: ObjectKey, wait_ms: u64) {
+pub(in crate::objects) fn lose_partner(state: &mut State, stream: StreamId, key: ObjectKey, wait_ms: u64) {
     let State { cx, copies, search, .. } = state;
     let Some(copy) = copies.get_mut(key) else { return };
     match &mut copy.role {
@@ -347,7 +347,7 @@ pub(super) fn lose_partner(state: &mut State, stream: StreamId, key: ObjectKey, 
 }
 
 /// A peer has dropped its copy. If the partner has evicted a spare object, this daemon looks for no other.
-pub(super) fn handle_dropped(state: &mut State, stream: StreamId, key: ObjectKey) {
+pub(in crate::objects) fn handle_dropped(state: &mut State, stream: StreamId, key: ObjectKey) {
     let Some(copy) = state.copies.get_mut(key) else { return };
     if copy.role == Role::PairedKeeper(stream) && state.cx.is_spare(key, &copy.description) {
         // After one failed round, a spare object counts as given up.
@@ -355,8 +355,8 @@ pub(super) fn handle_dropped(state: &mut State, stream: StreamId, key: ObjectKey
     }
 }
 
-/// The node describes the peers anew. When the own zone becomes excluded, the pairs within it must part.
-pub(super) fn handle_peers(state: &mut State, peers: Peers) {
+/// The `Daemon` describes the peers anew. When the own zone becomes excluded, the pairs within it must part.
+pub(in crate::objects) fn handle_peers(state: &mut State, peers: Peers) {
     let is_zone_newly_excluded = peers.exclusions.own_zone && !state.cx.peer_streams.exclusions().own_zone;
     state.cx.peer_streams.set_peers(peers);
     if is_zone_newly_excluded {
@@ -368,7 +368,7 @@ pub(super) fn handle_peers(state: &mut State, peers: Peers) {
 
 /// Ends the pairs within this daemon's node or zone, if the peer `candidate` would be a better partner. If no better
 /// peer has the capacity, the two keepers come back to each other.
-pub(super) fn split_closer_pairs(state: &mut State, candidate: StreamId) {
+pub(in crate::objects) fn split_closer_pairs(state: &mut State, candidate: StreamId) {
     let peer_streams = &state.cx.peer_streams;
     let Some(candidate) = peer_streams.get(candidate) else { return };
     let exclusions = peer_streams.exclusions();
@@ -384,7 +384,7 @@ pub(super) fn split_closer_pairs(state: &mut State, candidate: StreamId) {
 }
 
 /// Shortens the pauses of the searches that have failed so far, because there is a new peer, or this daemon drains.
-pub(super) fn retry_soon(state: &mut State) {
+pub(in crate::objects) fn retry_soon(state: &mut State) {
     let State { cx, copies, .. } = state;
     for (key, copy) in copies.iter_mut() {
         let Role::LoneKeeper(partner_search) = &mut copy.role else { continue };
@@ -402,7 +402,7 @@ pub(super) fn retry_soon(state: &mut State) {
 }
 
 /// A peer says that it drains.
-pub(super) fn handle_leaving(state: &mut State, stream: StreamId) {
+pub(in crate::objects) fn handle_leaving(state: &mut State, stream: StreamId) {
     state.cx.peer_streams.set_leaving(stream);
     // A copy that is still arriving keeps this partner until it is whole. `pair` then looks for another.
     for key in state.copies.matching(|_, copy| copy.is_whole()) {
@@ -411,7 +411,7 @@ pub(super) fn handle_leaving(state: &mut State, stream: StreamId) {
 }
 
 /// Whether this may be the only whole copy of an object that was accepted and is not spare.
-pub(super) fn is_only_copy(cx: &Context, key: ObjectKey, copy: &LocalCopy) -> bool {
+pub(in crate::objects) fn is_only_copy(cx: &Context, key: ObjectKey, copy: &LocalCopy) -> bool {
     let is_lone_keeper = matches!(copy.role, Role::LoneKeeper(_));
     is_lone_keeper && copy.is_whole() && !copy.is_provisional && !cx.is_spare(key, &copy.description)
 }

@@ -18,41 +18,41 @@
 
 use overlay_protocol::object::{LEASE_MS, Lease, Need, ObjectRecord, Subject};
 
-use super::census::{OwnAnswer, Question};
-use super::events::{Naming, StreamId};
-use super::key::ObjectKey;
-use super::state::State;
+use crate::objects::discovery::census::{OwnAnswer, Question};
+use crate::objects::model::events::{Naming, StreamId};
+use crate::objects::model::key::ObjectKey;
+use crate::objects::state::State;
 
 /// How much of a lease passes before it is renewed.
 const RENEW_MS: u64 = 60_000;
 
 /// A value that names an object has arrived.
-pub(super) fn handle_named(state: &mut State, naming: Naming) {
+pub(in crate::objects) fn handle_named(state: &mut State, naming: Naming) {
     state.cx.named.insert(naming);
     transition(state, naming.into(), Need::Awaited, Need::Named);
 }
 
 /// No value names an object any more.
-pub(super) fn handle_unnamed(state: &mut State, key: ObjectKey) {
+pub(in crate::objects) fn handle_unnamed(state: &mut State, key: ObjectKey) {
     state.cx.named.remove(key);
     transition(state, key, Need::Named, Need::Released);
 }
 
 /// A write has lost at this daemon. Its value goes no further, so a census tells the keepers of its object.
-pub(super) fn announce_superseded(state: &mut State, key: ObjectKey) {
+pub(in crate::objects) fn announce_superseded(state: &mut State, key: ObjectKey) {
     handle_superseded(state, key);
     state.censuses.begin(&mut state.cx, Question { key, subject: Subject::Superseded }, OwnAnswer::No);
 }
 
 /// A write that named an object has lost at some daemon.
-pub(super) fn handle_superseded(state: &mut State, key: ObjectKey) {
+pub(in crate::objects) fn handle_superseded(state: &mut State, key: ObjectKey) {
     if !state.cx.named.contains(key) {
         transition(state, key, Need::Awaited, Need::Released);
     }
 }
 
 /// The daemon has got the values of the mesh. It releases the objects on its disk whose values ended while it was away.
-pub(super) fn handle_values_loaded(state: &mut State) {
+pub(in crate::objects) fn handle_values_loaded(state: &mut State) {
     state.cx.named.handle_loaded();
     for key in state.copies.matching(|key, copy| copy.is_on_disk() && !state.cx.named.contains(key)) {
         transition(state, key, Need::Named, Need::Released);
@@ -60,7 +60,7 @@ pub(super) fn handle_values_loaded(state: &mut State) {
 }
 
 /// A peer says what it knows about a lease. It is answered if this daemon knows more.
-pub(super) fn handle_lease(state: &mut State, stream: StreamId, key: ObjectKey, peer_lease: Lease) {
+pub(in crate::objects) fn handle_lease(state: &mut State, stream: StreamId, key: ObjectKey, peer_lease: Lease) {
     let Some(copy) = state.copies.get_mut(key) else { return };
     let lease = copy.description.lease_mut();
     *lease = lease.merged(peer_lease);
@@ -72,7 +72,7 @@ pub(super) fn handle_lease(state: &mut State, stream: StreamId, key: ObjectKey, 
 
 /// Makes sure that an object awaits its value when its upload is answered. While the upload waited for a second keeper,
 /// an earlier value with the same content may have moved the claim on.
-pub(super) fn confirm_claim(state: &mut State, key: ObjectKey) {
+pub(in crate::objects) fn confirm_claim(state: &mut State, key: ObjectKey) {
     let now_ms = state.cx.time.unix_ms;
     let Some(lease) = lease_mut(state, key) else { return };
     if lease.claim.need != Need::Awaited {
@@ -83,7 +83,7 @@ pub(super) fn confirm_claim(state: &mut State, key: ObjectKey) {
 
 /// Claims a released object again if a value here still names it. Call this before a peer is asked to keep the object:
 /// that peer may lack the value, and would take the object for spare.
-pub(super) fn reclaim_if_named(state: &mut State, key: ObjectKey) {
+pub(in crate::objects) fn reclaim_if_named(state: &mut State, key: ObjectKey) {
     if !state.cx.named.contains(key) {
         return;
     }
@@ -95,7 +95,7 @@ pub(super) fn reclaim_if_named(state: &mut State, key: ObjectKey) {
 }
 
 /// Lengthens the lifetimes of the objects that values name.
-pub(super) fn renew(state: &mut State) {
+pub(in crate::objects) fn renew(state: &mut State) {
     let State { cx, copies, .. } = state;
     let now_ms = cx.time.unix_ms;
     let renew_below_ms = now_ms + LEASE_MS - RENEW_MS;

@@ -20,10 +20,10 @@ use overlay_protocol::identity::Incarnation;
 use overlay_protocol::object::{CensusId, MAX_CALLED};
 use overlay_protocol::time::Millis;
 
-use super::events::Naming;
-use super::key::ObjectKey;
-use super::roll_call::{Roll, RollCallResult};
-use super::state::State;
+use crate::objects::discovery::roll_call::{Roll, RollCallResult};
+use crate::objects::model::events::Naming;
+use crate::objects::model::key::ObjectKey;
+use crate::objects::state::State;
 
 /// The pause before a round. Suspects gather meanwhile.
 const PAUSE_MS: u64 = 1_000;
@@ -37,7 +37,7 @@ struct PendingCall {
 
 /// Looks for the suspects, one roll call at a time.
 #[derive(Debug)]
-pub(super) struct LossDetector {
+pub(in crate::objects) struct LossDetector {
     daemon: Incarnation,
     next_round_at: Option<Millis>,
     /// The suspects of this round that have not been called yet, sorted by tenant.
@@ -50,7 +50,7 @@ pub(super) struct LossDetector {
 }
 
 impl LossDetector {
-    pub(super) fn new(daemon: Incarnation) -> Self {
+    pub(in crate::objects) fn new(daemon: Incarnation) -> Self {
         Self {
             daemon,
             next_round_at: None,
@@ -63,7 +63,7 @@ impl LossDetector {
 
     /// A value has arrived, and its object may have been lost already. Every daemon gets the value, so it is enough
     /// that those look whose incarnation is below those of their peers.
-    pub(super) fn handle_named(&self, state: &mut State, key: ObjectKey) {
+    pub(in crate::objects) fn handle_named(&self, state: &mut State, key: ObjectKey) {
         let lower_peers =
             state.cx.peer_streams.matching(|stream| stream.tenant == key.tenant && stream.daemon < self.daemon);
         if lower_peers.is_empty() {
@@ -73,7 +73,7 @@ impl LossDetector {
 
     /// Goes on with the roll calls. Returns the objects that are lost. They stay suspects for as long as a value names
     /// them.
-    pub(super) fn advance(&mut self, state: &mut State) -> Vec<Naming> {
+    pub(in crate::objects) fn advance(&mut self, state: &mut State) -> Vec<Naming> {
         if self.call.is_none() {
             self.begin_round_if_due(state);
             self.call_next(state);

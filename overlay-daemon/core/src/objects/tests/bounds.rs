@@ -5,7 +5,7 @@ use overlay_protocol::control::Put;
 use overlay_protocol::object::{ObjectName, ObjectRecord};
 
 use super::mesh::{LIMITS, Mesh, Rejected, Shape, code};
-use crate::transfer::{Event, Purpose};
+use crate::objects::{Event, Purpose};
 
 const SMALL: ObjectLimits = ObjectLimits { memory_bytes: 1 << 20, max_object_bytes: 2 << 20, ..LIMITS };
 

@@ -8,7 +8,7 @@ use overlay_protocol::time::Time;
 
 use super::memory_disk::Files;
 use super::mesh::{LIMITS, Mesh, Rejected, Shape, code, content};
-use crate::transfer::{Engine, Event, Peers, Purpose};
+use crate::objects::{Engine, Event, Peers, Purpose};
 
 const ON_DISK: ObjectLimits = ObjectLimits { memory_bytes: 100_000, disk_bytes: 1 << 30, ..LIMITS };
 

@@ -5,8 +5,8 @@ use overlay_protocol::control::Put;
 use overlay_protocol::object::{ObjectName, ObjectRecord};
 
 use super::mesh::{LIMITS, Mesh, Shape, at_once, code, content};
+use crate::objects::Purpose;
 use crate::seeds::for_each_seed;
-use crate::transfer::Purpose;
 
 /// Puts twelve objects of different sizes, at one member after the other.
 pub(super) fn put_many(mesh: &mut Mesh, members: usize) -> Vec<ObjectName> {
@@ -167,7 +167,7 @@ fn a_put_whose_client_leaves_is_not_kept() {
     let mut mesh = Mesh::new(Shape::mesh(2), 1, LIMITS);
     mesh.kill(1);
     let id = mesh.send_object(0, &content(10), Put::default());
-    mesh.tell(0, 100, crate::transfer::Event::Closed(id));
+    mesh.tell(0, 100, crate::objects::Event::Closed(id));
     mesh.run(1_000);
     assert_eq!(mesh.stats(0).memory_bytes, 0);
 }

@@ -8,7 +8,7 @@ use overlay_protocol::config::ObjectLimits;
 use overlay_protocol::object::{Counted, ObjectName, ObjectRecord};
 
 use super::mesh::{LIMITS, Mesh, Shape, at_once, code};
-use crate::transfer::Purpose;
+use crate::objects::Purpose;
 
 const SIZE: usize = 70_000;
 const SHAPES: [Shape; 3] = [Shape::mesh(3), Shape::mesh(5), Shape::ring(12)];

@@ -5,7 +5,7 @@ use overlay_protocol::control::Put;
 use overlay_protocol::object::{LEASE_MS, ObjectName};
 
 use super::mesh::{LIMITS, Mesh, Shape, code, content};
-use crate::transfer::{Event, Purpose};
+use crate::objects::{Event, Purpose};
 
 const SIZE: usize = 300_000;
 /// Three objects fit.

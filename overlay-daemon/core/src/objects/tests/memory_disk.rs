@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 
-use crate::transfer::Disk;
+use crate::objects::Disk;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Files {

@@ -16,8 +16,8 @@ use overlay_protocol::topology;
 
 use super::memory_disk::MemoryDisk;
 use crate::failure_domain::{Exclusions, Proximity};
-use crate::transfer::key::ObjectKey;
-use crate::transfer::{Command, Disk, Engine, Event, ObjectStats, Peers, Purpose, StreamId};
+use crate::objects::model::key::ObjectKey;
+use crate::objects::{Command, Disk, Engine, Event, ObjectStats, Peers, Purpose, StreamId};
 
 pub(super) const LIMITS: ObjectLimits = ObjectLimits {
     pieces_in_flight: 32,

@@ -5,9 +5,9 @@ use overlay_protocol::control::Put;
 use overlay_protocol::object::ObjectName;
 
 use super::mesh::{LIMITS, Mesh, Shape, code};
+use crate::objects::Event;
+use crate::objects::Purpose;
 use crate::seeds::for_each_seed;
-use crate::transfer::Event;
-use crate::transfer::Purpose;
 
 /// Copying what one daemon keeps takes several times longer than a drain.
 const TIGHT: ObjectLimits = ObjectLimits { memory_bytes: 1 << 20, bytes_per_second: 400_000, ..LIMITS };

@@ -6,8 +6,8 @@ use overlay_protocol::identity::TenantId;
 use overlay_protocol::object::{ObjectName, ObjectRecord};
 
 use super::mesh::{Delayed, LIMITS, Mesh, Shape, at_once, code};
+use crate::objects::Purpose;
 use crate::seeds::for_each_seed;
-use crate::transfer::Purpose;
 
 #[test]
 fn objects_of_any_size_cross_a_ring_and_leave_no_way_behind() {

@@ -8,7 +8,7 @@ use overlay_protocol::frame::CHUNK_BYTES;
 use overlay_protocol::object::ObjectRecord;
 
 use super::mesh::{Delayed, LIMITS, Mesh, Shape, ThinLink, at_once};
-use crate::transfer::{Event, Purpose};
+use crate::objects::{Event, Purpose};
 
 /// A member behind 2 Mbit/s reads objects at the same time. Returns how many pieces too many it was sent.
 fn surplus_pieces(objects: usize, pieces: usize, memory_bytes: u64) -> u64 {

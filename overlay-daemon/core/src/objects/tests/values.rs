@@ -5,7 +5,7 @@ use overlay_protocol::control::Put;
 use overlay_protocol::object::ObjectName;
 
 use super::mesh::{Answer, Mesh, code, content};
-use crate::transfer::{Event, Naming, Purpose};
+use crate::objects::{Event, Naming, Purpose};
 
 impl Mesh {
     /// Uploads content for a value. Each size is another object.

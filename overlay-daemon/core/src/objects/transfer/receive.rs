@@ -10,11 +10,11 @@ use std::ops::Range;
 use overlay_protocol::object::{Description, MAX_RANGES, ObjectRecord};
 use overlay_protocol::status::{Refusal, Rejection, Status};
 
-use super::context::STOPPING;
-use super::events::StreamId;
-use super::key::ObjectKey;
-use super::search::MAX_HOPS;
-use super::state::State;
+use crate::objects::context::STOPPING;
+use crate::objects::discovery::search::MAX_HOPS;
+use crate::objects::model::events::StreamId;
+use crate::objects::model::key::ObjectKey;
+use crate::objects::state::State;
 
 /// The most objects that are fetched at the same time. Further ones are passed through.
 const MAX_FETCHES: usize = 32;
@@ -22,11 +22,11 @@ const MAX_FETCHES: usize = 32;
 /// No peer is asked while the pieces only wait behind those of other objects.
 const STALLED_MS: u64 = 1_000;
 /// After this time without a new piece, a transfer is given up.
-pub(super) const ABANDONED_MS: u64 = 20_000;
+pub(in crate::objects) const ABANDONED_MS: u64 = 20_000;
 
 /// What came of a piece from a peer.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum PieceOutcome {
+pub(in crate::objects) enum PieceOutcome {
     /// Nobody waited for it.
     Ignored,
     Stored,
@@ -37,7 +37,7 @@ pub(super) enum PieceOutcome {
 }
 
 /// Whether there is a copy already, or one more object may be fetched.
-pub(super) fn may_fetch(state: &State, key: ObjectKey) -> bool {
+pub(in crate::objects) fn may_fetch(state: &State, key: ObjectKey) -> bool {
     if state.copies.contains(key) {
         return true;
     }
@@ -46,7 +46,7 @@ pub(super) fn may_fetch(state: &State, key: ObjectKey) -> bool {
 }
 
 /// Begins to fetch an object, unless there is a copy.
-pub(super) fn start(state: &mut State, key: ObjectKey, description: &Description) -> Result<(), Refusal> {
+pub(in crate::objects) fn start(state: &mut State, key: ObjectKey, description: &Description) -> Result<(), Refusal> {
     if state.copies.contains(key) {
         return Ok(());
     }
@@ -80,7 +80,7 @@ fn ask_for_relay(state: &mut State, key: ObjectKey) {
 }
 
 /// A peer asks this daemon to relay an object.
-pub(super) fn handle_relay(state: &mut State, stream: StreamId, key: ObjectKey) {
+pub(in crate::objects) fn handle_relay(state: &mut State, stream: StreamId, key: ObjectKey) {
     // The route to the object must not lead back through the peer that asks.
     state.search.forget_route(key, stream);
     if state.cx.is_draining {
@@ -95,7 +95,7 @@ pub(super) fn handle_relay(state: &mut State, stream: StreamId, key: ObjectKey) 
 }
 
 /// A peer announces pieces of an object that this daemon fetches too. If that peer is new, it is told the same.
-pub(super) fn handle_have(state: &mut State, stream: StreamId, key: ObjectKey, ranges: Vec<Range<u32>>) {
+pub(in crate::objects) fn handle_have(state: &mut State, stream: StreamId, key: ObjectKey, ranges: Vec<Range<u32>>) {
     let Some(fetch) = state.copies.fetch_mut(key) else { return };
     let is_new_peer = !fetch.knows_peer(stream);
     fetch.handle_have(stream, ranges);
@@ -105,7 +105,7 @@ pub(super) fn handle_have(state: &mut State, stream: StreamId, key: ObjectKey, r
 }
 
 /// Tells a peer that this daemon fetches an object, and what it has of it.
-pub(super) fn announce_all_pieces(state: &mut State, stream: StreamId, key: ObjectKey) {
+pub(in crate::objects) fn announce_all_pieces(state: &mut State, stream: StreamId, key: ObjectKey) {
     let Some(fetch) = state.copies.fetch_mut(key) else { return };
     let mut ranges = fetch.ranges();
     ranges.truncate(MAX_RANGES);
@@ -113,7 +113,12 @@ pub(super) fn announce_all_pieces(state: &mut State, stream: StreamId, key: Obje
 }
 
 /// Verifies a piece from a peer, and gives it to the fetch and the pass-through that wait for it.
-pub(super) fn handle_piece(state: &mut State, stream: StreamId, key: ObjectKey, piece: &ObjectRecord) -> PieceOutcome {
+pub(in crate::objects) fn handle_piece(
+    state: &mut State,
+    stream: StreamId,
+    key: ObjectKey,
+    piece: &ObjectRecord,
+) -> PieceOutcome {
     let State { cx, copies, pass_throughs, .. } = state;
     let &ObjectRecord::Piece { index, ref proof, ref bytes, .. } = piece else { return PieceOutcome::Ignored };
     let is_for_pass_through = pass_throughs.is_wanted(key, index);
@@ -142,7 +147,7 @@ pub(super) fn handle_piece(state: &mut State, stream: StreamId, key: ObjectKey, 
 }
 
 /// Goes on with all fetches. Returns the copies that have become whole.
-pub(super) fn advance(state: &mut State) -> Vec<ObjectKey> {
+pub(in crate::objects) fn advance(state: &mut State) -> Vec<ObjectKey> {
     let fetching = state.copies.matching(|_, copy| !copy.is_whole());
     let mut completed = Vec::new();
     for &key in &fetching {

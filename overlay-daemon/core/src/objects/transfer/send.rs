@@ -8,12 +8,12 @@ use std::ops::Range;
 use overlay_protocol::object::{Layout, ObjectRecord};
 use overlay_protocol::time::Millis;
 
-use super::copies::LocalCopy;
-use super::events::StreamId;
-use super::key::ObjectKey;
-use super::pass_through::Requester;
-use super::peer_streams::PeerStreams;
-use super::state::State;
+use crate::objects::context::peer_streams::PeerStreams;
+use crate::objects::copies::LocalCopy;
+use crate::objects::model::events::StreamId;
+use crate::objects::model::key::ObjectKey;
+use crate::objects::pass_through::Requester;
+use crate::objects::state::State;
 
 /// How many pieces one peer stream may wait for. An honest peer requests fewer, and further ones are ignored.
 const MAX_WAITING: usize = 128;
@@ -29,7 +29,7 @@ struct PieceRequest {
 
 /// The pieces that peers wait for.
 #[derive(Debug, Default)]
-pub(super) struct SendQueue {
+pub(in crate::objects) struct SendQueue {
     waiting: VecDeque<PieceRequest>,
     /// How many of these each peer stream has.
     waiting_by_stream: BTreeMap<StreamId, usize>,
@@ -39,7 +39,7 @@ pub(super) struct SendQueue {
 
 impl SendQueue {
     /// Queues the pieces that a peer requests.
-    pub(super) fn push(&mut self, stream: StreamId, key: ObjectKey, ranges: Vec<Range<u32>>) {
+    pub(in crate::objects) fn push(&mut self, stream: StreamId, key: ObjectKey, ranges: Vec<Range<u32>>) {
         let count = self.waiting_by_stream.entry(stream).or_default();
         let free_slots = MAX_WAITING - *count;
         for index in ranges.into_iter().flatten().take(free_slots) {
@@ -52,13 +52,13 @@ impl SendQueue {
         }
     }
 
-    pub(super) fn remove_peer_stream(&mut self, stream: StreamId) {
+    pub(in crate::objects) fn remove_peer_stream(&mut self, stream: StreamId) {
         self.waiting.retain(|request| request.stream != stream);
         self.waiting_by_stream.remove(&stream);
     }
 
     /// When the next piece may be sent, if any waits.
-    pub(super) fn poll_timeout(&self) -> Option<Millis> {
+    pub(in crate::objects) fn poll_timeout(&self) -> Option<Millis> {
         if self.waiting.is_empty() {
             return None;
         }
@@ -66,7 +66,7 @@ impl SendQueue {
     }
 
     /// Serves as many requests as the rate allows.
-    pub(super) fn advance(&mut self, state: &mut State) {
+    pub(in crate::objects) fn advance(&mut self, state: &mut State) {
         while let Some(request) = self.pop_due(state.cx.time.now) {
             self.serve(state, request);
         }
@@ -125,7 +125,12 @@ fn known_layout(state: &State, key: ObjectKey) -> Option<Layout> {
 
 /// Notes a request from a peer that has no stripe, so that the copy is not evicted under it. Such a peer passes the
 /// pieces through, and never says that it is done. It counts as done once it has requested the last piece.
-pub(super) fn note_pass_through_reader(state: &mut State, stream: StreamId, key: ObjectKey, ranges: &[Range<u32>]) {
+pub(in crate::objects) fn note_pass_through_reader(
+    state: &mut State,
+    stream: StreamId,
+    key: ObjectKey,
+    ranges: &[Range<u32>],
+) {
     let Some(copy) = state.copies.get_mut(key) else { return };
     if copy.readers.contains(&stream) {
         return;
@@ -139,7 +144,7 @@ pub(super) fn note_pass_through_reader(state: &mut State, stream: StreamId, key:
 }
 
 /// A peer begins to fetch an object of which this daemon may have a whole copy.
-pub(super) fn add_reader(state: &mut State, stream: StreamId, key: ObjectKey) {
+pub(in crate::objects) fn add_reader(state: &mut State, stream: StreamId, key: ObjectKey) {
     let Some(copy) = state.copies.get_mut(key) else { return };
     copy.pass_through_readers.remove(&stream);
     let is_new = copy.readers.insert(stream);
@@ -149,7 +154,7 @@ pub(super) fn add_reader(state: &mut State, stream: StreamId, key: ObjectKey) {
 }
 
 /// A peer needs no more pieces of an object.
-pub(super) fn remove_reader(state: &mut State, stream: StreamId, key: ObjectKey) {
+pub(in crate::objects) fn remove_reader(state: &mut State, stream: StreamId, key: ObjectKey) {
     let Some(copy) = state.copies.get_mut(key) else { return };
     copy.pass_through_readers.remove(&stream);
     let was_reader = copy.readers.remove(&stream);

@@ -124,7 +124,7 @@ impl Scene {
         for daemon in self.healthy() {
             let gaps = &self.checker(daemon).gaps;
             assert!(gaps.is_empty(), "the subscriber at daemon {daemon} gets late gaps: {gaps:?}");
-            let lost = self.world.daemons[&daemon].node.gossip_stats().lost;
+            let lost = self.world.daemons[&daemon].core.gossip_stats().lost;
             assert_eq!(lost, 0, "daemon {daemon} counts losses");
         }
         figures

@@ -4,8 +4,9 @@
 
 use std::collections::BTreeSet;
 
+use overlay_protocol::client::values::Mode;
 use overlay_protocol::config::{Gossip, Overlay, Profile};
-use overlay_protocol::values::{Entry, Kind, Mode};
+use overlay_protocol::values::{Entry, Kind};
 
 use crate::simulator::checker::Checker;
 use crate::simulator::clients::ApplicationId;

@@ -24,14 +24,14 @@ fn a_new_daemon_does_not_spread_old_messages_that_it_has_given_up() {
     world.cut(&[0], &[2]);
     slow_down(&mut world, &[1], &[2], 10);
     world.start(2);
-    let stats = |world: &World| world.daemons[&2].node.gossip_stats();
+    let stats = |world: &World| world.daemons[&2].core.gossip_stats();
     world.run_until("the new daemon asks for the history", |world| stats(world).grafts > 0);
     world.heal();
     world.cut_one_way(&[1], &[2]);
     world.run_until("its start is over", |world| !is_starting(world, 2));
     let history_ms = |daemon| {
         let daemon = &world.daemons[&daemon];
-        daemon.node.history_ms(daemon.clock.at(world.now()).now)
+        daemon.core.history_ms(daemon.clock.at(world.now()).now)
     };
     assert!((1..history_ms(1) - 1_000).contains(&history_ms(2)), "the new daemon has given up nothing");
     let duplicates_before = stats(&world).duplicates;
@@ -131,7 +131,7 @@ fn a_starting_daemon_knows_the_age_of_a_quiet_publishers_history() {
     world.start(2);
     // One of these is published after the session has begun, and before the history is fetched.
     let mut new_messages = 0;
-    while world.daemons[&2].node.gossip_stats().grafts == 0 {
+    while world.daemons[&2].core.gossip_stats().grafts == 0 {
         world.send(publisher, SMALL);
         world.run(1);
         new_messages += 1;

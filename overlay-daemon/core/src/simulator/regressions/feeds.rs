@@ -1,8 +1,8 @@
 //! A sidecar moves its applications from feed to feed. None may miss a gap on the way, wait for ever, or keep a session of
 //! its own.
 
+use overlay_protocol::client::feeds::MAX_LIVE;
 use overlay_protocol::counts::Cause;
-use overlay_protocol::feeds::MAX_LIVE;
 
 use super::super::application::UNTIL_RESUMED;
 use super::super::clients::ApplicationId;

@@ -47,7 +47,7 @@ fn a_newcomer_whose_first_sessions_end_at_once_causes_no_doubt() {
     world.announce_newcomers(5);
     world.start(3);
     world.run(700);
-    assert_eq!(world.daemons[&3].node.ready_peers(), 3);
+    assert_eq!(world.daemons[&3].core.ready_peers(), 3);
     world.crash(3, Crash::Process);
     world.run(5_000);
     finish_without_doubt(world, applications);

@@ -42,7 +42,7 @@ fn unpause_behind_slow_links(world: &mut World) {
     world.unpause(2);
     await_sessions(world, 2);
     world.run(1_000);
-    assert_eq!(world.daemons[&1].node.doubt(), None, "only the subscription may be behind");
+    assert_eq!(world.daemons[&1].core.doubt(), None, "only the subscription may be behind");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! A daemon freezes with a message in its socket, and the publisher repeats that elsewhere. The daemon thaws after the mesh
 //! has forgotten the id, and accepts the message as new.
 
-use overlay_protocol::subscriber::Position;
+use overlay_protocol::client::subscriber::Position;
 
 use super::super::application::UNTIL_RESUMED;
 use super::super::clients::ApplicationId;

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use overlay_protocol::client::values::{Change, Mirror, MirrorId, Reader, State, View};
 use overlay_protocol::identity::TopicFilter;
 use overlay_protocol::time::Time;
-use overlay_protocol::values::{Change, Entry, Kind, Mirror, MirrorId, Reader, State, View};
+use overlay_protocol::values::{Entry, Kind};
 
 use super::job::{Event, Observation};
 use crate::simulator::clock::Clock;

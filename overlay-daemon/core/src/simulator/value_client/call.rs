@@ -1,7 +1,8 @@
 //! One job while a simulated client works on it, through all its attempts.
 
+use overlay_protocol::client::values::{Drafts, Write, WriteId};
 use overlay_protocol::identity::TopicFilter;
-use overlay_protocol::values::{Drafts, Entry, Scope, Version, Write, WriteId};
+use overlay_protocol::values::{Entry, Scope, Version};
 
 use super::job::{Job, JobKind, Outcome};
 use crate::simulator::network::Network;

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use overlay_protocol::client::values::State;
 use overlay_protocol::identity::Topic;
-use overlay_protocol::values::{Entry, Kind, State};
+use overlay_protocol::values::{Entry, Kind};
 
 use crate::simulator::network::Host;
 

@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use overlay_protocol::client::values::{self, Answer, Mode};
 use overlay_protocol::control::{json, parse};
 use overlay_protocol::frame::{AppProto, Frame};
 use overlay_protocol::identity::TopicFilter;
 use overlay_protocol::status::ErrorBody;
-use overlay_protocol::values;
-use overlay_protocol::values::{Answer, Entry, Mode, Request, UNCONFIRMED, Update, Version, WriteError};
+use overlay_protocol::values::{Entry, Request, UNCONFIRMED, Update, Version, WriteError};
 
 use super::app::App;
 use super::call::Call;

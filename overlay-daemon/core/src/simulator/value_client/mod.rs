@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use app::App;
 use job_runner::JobRunner;
-use overlay_protocol::values::{Mode, State};
+use overlay_protocol::client::values::{Mode, State};
 use watch_session::WatchSession;
 
 use crate::simulator::connection::Settings;

@@ -1,9 +1,10 @@
 //! The session that keeps a simulated client's mirror current. Like the library, it leaves a daemon that is silent or
 //! isolated.
 
+use overlay_protocol::client::values::{MOVE_MS, Mode, StaleSession, Step};
 use overlay_protocol::control::json;
 use overlay_protocol::frame::{AppProto, Frame};
-use overlay_protocol::values::{MOVE_MS, Mode, StaleSession, Step, Update};
+use overlay_protocol::values::Update;
 
 use super::app::App;
 use crate::simulator::connection::{Connection, Notice, Settings};

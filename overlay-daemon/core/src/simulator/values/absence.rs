@@ -1,7 +1,8 @@
 //! One daemon is dead or cut off, and another one crashes. Once that one is replaced, the mesh must say that it may have
 //! lost writes, and must then serve again.
 
-use overlay_protocol::values::{State, Unknown};
+use overlay_protocol::client::values::State;
+use overlay_protocol::values::Unknown;
 
 use super::scene::{PAST_PROMISE_MS, Scene, draft, drafts};
 use crate::simulator::ground_truth::RECOVERY_MS;

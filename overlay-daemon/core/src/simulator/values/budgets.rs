@@ -6,12 +6,12 @@
 use overlay_protocol::config::{DaemonConfig, Values};
 
 use super::scene::{Scene, Shape, deletion, draft};
+use crate::objects::ObjectStats;
 use crate::seeds::for_each_seed;
 use crate::simulator::network::Host;
 use crate::simulator::random::Random;
 use crate::simulator::value_client::job::{Job, Outcome};
 use crate::simulator::world::{At, World};
-use crate::transfer::ObjectStats;
 
 const MIB: u64 = 1 << 20;
 /// The size of the values and messages that fill the mesh.
@@ -71,13 +71,13 @@ impl Run {
         }
         let objects = ObjectStats { memory_bytes: self.config.object_limits().memory_bytes, ..ObjectStats::default() };
         for daemon in self.scene.daemons.values_mut() {
-            daemon.node.handle_object_commands(Vec::new(), objects);
+            daemon.core.handle_object_commands(Vec::new(), objects);
         }
     }
 
     fn set_load(&mut self, bytes: u64) {
         for daemon in self.scene.daemons.values_mut() {
-            daemon.node.handle_reader_memory(bytes);
+            daemon.core.handle_reader_memory(bytes);
         }
         self.scene.pass(2_000);
     }

@@ -31,7 +31,7 @@ fn a_daemon_that_starts_later_is_ready_once_it_has_all_values() {
     let is_starting = |scene: &Scene| {
         let daemon = &scene.daemons[&2];
         let time = daemon.clock.at(scene.now());
-        daemon.node.is_starting(time.now)
+        daemon.core.is_starting(time.now)
     };
     while is_starting(&scene) {
         scene.run(1);
@@ -373,7 +373,7 @@ fn limits_refuse_writes_evict_nothing_and_are_exceeded_only_up_to_the_hard_cap()
         scene.configs[daemon].values.max_keys = Some(30);
         let config = scene.configs[daemon].clone();
         let now = scene.daemons[&daemon].clock.at(scene.now()).now;
-        scene.daemons.get_mut(&daemon).unwrap().node.handle_config(&config, now);
+        scene.daemons.get_mut(&daemon).unwrap().core.handle_config(&config, now);
     }
     scene.until("all are synced", |scene| clients.iter().all(|client| scene.client(*client).is_synced()));
     assert_eq!(scene.assert_converged().len(), 30);

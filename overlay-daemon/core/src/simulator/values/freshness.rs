@@ -176,7 +176,7 @@ fn a_daemon_behind_a_congested_link_puts_no_other_in_doubt() {
         let bottleneck = run.bottleneck(bytes_per_ms, 1_000);
         run.scene.congest(&[0, 1, 3], &[2], bottleneck);
         assert_eq!(run.load(12_000, FAULT_MS), [None; 4], "{bottleneck:?}");
-        assert!(run.scene.daemons[&2].node.doubt().is_some(), "{bottleneck:?}");
+        assert!(run.scene.daemons[&2].core.doubt().is_some(), "{bottleneck:?}");
     }
 }
 

@@ -10,8 +10,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use overlay_protocol::client::values::State;
 use overlay_protocol::counts::Cause;
-use overlay_protocol::values::{Entry, State, Unknown};
+use overlay_protocol::values::{Entry, Unknown};
 
 use super::allowed_losses::AllowedLosses;
 use crate::simulator::clock::UNIX_MS;

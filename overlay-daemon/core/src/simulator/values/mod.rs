@@ -1,4 +1,4 @@
-//! Tests values in simulated meshes. The clients run the real [`overlay_protocol::values::View`] and [`overlay_protocol::values::Write`], and
+//! Tests values in simulated meshes. The clients run the real [`overlay_protocol::client::values::View`] and [`overlay_protocol::client::values::Write`], and
 //! are judged only by what their applications are told.
 //!
 //! | Modules | Subject |

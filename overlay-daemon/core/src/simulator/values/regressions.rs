@@ -100,7 +100,7 @@ fn two_daemons_that_start_together_wait_for_the_values_of_a_third() {
     scene.network.slow.insert((2, 1), 200);
     scene.start_all();
     let watcher = scene.add(REVOKED, At::Only(0));
-    scene.until("gossip has finished its start", |scene| scene.daemons[&0].node.doubt().is_none());
+    scene.until("gossip has finished its start", |scene| scene.daemons[&0].core.doubt().is_none());
     assert!(scene.stats(1).values < 15, "the values must still be on their way");
     scene.until("the watcher is synced", |scene| {
         let client = scene.client(watcher);

@@ -170,7 +170,7 @@ fn a_key_whose_content_is_lost_is_unknown_everywhere_until_it_is_set_again() {
     scene.write(writer, large);
     scene.pass(1_000);
     let time = scene.daemons[&1].clock.at(scene.now());
-    scene.daemons.get_mut(&1).unwrap().node.lose_all_contents(time);
+    scene.daemons.get_mut(&1).unwrap().core.lose_all_contents(time);
     let lost = Some(Unknown::LostContent("models/a".parse().unwrap()));
     scene.until("the watcher is told", |scene| scene.client(near).state().unwrap().unknown == lost);
     scene.pass(30_000);

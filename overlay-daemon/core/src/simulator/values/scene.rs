@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
 
+use overlay_protocol::client::values::Mode;
 use overlay_protocol::config::Values;
-use overlay_protocol::values::{Entry, Kind, Mode, ValueStats};
+use overlay_protocol::values::{Entry, Kind, ValueStats};
 
 use super::allowed_losses::AllowedLosses;
 use super::history::{History, MeshFacts};
@@ -353,6 +354,6 @@ impl Scene {
     }
 
     pub(super) fn stats(&self, daemon: Host) -> ValueStats {
-        self.daemons[&daemon].node.value_stats()
+        self.daemons[&daemon].core.value_stats()
     }
 }

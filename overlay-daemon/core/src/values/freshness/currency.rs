@@ -5,7 +5,7 @@
 //! Gossip and values use the same causes of doubt. `Behind` means late messages for gossip, and late writes for values.
 
 use overlay_protocol::counts::Cause;
-use overlay_protocol::subscriber::Doubt;
+use overlay_protocol::doubt::Doubt;
 
 /// What a daemon knows about the writes that it may lack.
 #[derive(Clone, Copy, Debug)]

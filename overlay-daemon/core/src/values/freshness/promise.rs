@@ -15,8 +15,8 @@
 //! | `GRACE_MS` | 1.5 s | A client waits this long before it reports trouble that may be only a daemon's restart. |
 //! | `TICK_MS` | 1 s | The interval of the *tick*, at which a daemon does its periodic checks. |
 
+use overlay_protocol::doubt::GRACE_MS;
 use overlay_protocol::freshness::FRESH_MS;
-use overlay_protocol::subscriber::GRACE_MS;
 use overlay_protocol::time::TICK_MS;
 use overlay_protocol::values::model::bounds::CURRENT_MS;
 

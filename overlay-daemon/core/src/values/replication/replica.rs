@@ -5,9 +5,9 @@
 
 use overlay_protocol::config::ValueLimits;
 use overlay_protocol::counts::{Cause, Serial};
+use overlay_protocol::doubt::Doubt;
 use overlay_protocol::identity::{Incarnation, TenantId};
 use overlay_protocol::object::ObjectName;
-use overlay_protocol::subscriber::Doubt;
 use overlay_protocol::time::{Millis, Time};
 use overlay_protocol::values::model::entry::Entry;
 use overlay_protocol::values::model::reports::WrittenKeys;

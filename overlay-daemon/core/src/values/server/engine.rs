@@ -3,7 +3,7 @@
 //! The `handle_*` methods only change state. [`Engine::flush`] then works out what peers and clients have to be sent,
 //! so that a burst of changes costs one pass.
 //!
-//! Objects belong to the object engine in `transfer`. The node passes it the `Event`s of the `poll_*` methods, so that
+//! Objects belong to the object engine in `crate::objects`. The `Daemon` passes it the `Event`s of the `poll_*` methods, so that
 //! it keeps the objects that values name.
 
 use overlay_protocol::config::ValueLimits;
@@ -23,7 +23,7 @@ use super::tenant::{Caller, Tenant};
 use super::tenants::Tenants;
 use super::watchers::Outboxes;
 use crate::gossip::{self, LinkId};
-use crate::transfer::{Command, Event, Naming, StreamId};
+use crate::objects::{Command, Event, Naming, StreamId};
 use crate::values::freshness::promise::PAUSE_MS;
 use crate::values::records::peer_record::PeerRecord;
 use crate::values::replication::purging;
@@ -408,7 +408,7 @@ impl Engine {
         Some(Event::ValuesLoaded)
     }
 
-    /// Whether any value names an object. The node then opens the sessions that carry objects between peers.
+    /// Whether any value names an object. The `Daemon` then opens the sessions that carry objects between peers.
     #[must_use]
     pub fn names_objects(&self) -> bool {
         !self.objects.is_empty()

@@ -1,5 +1,5 @@
 //! Keeps the objects of large values alive. The entry of such a value only names an object, and the object engine,
-//! [`crate::transfer`], has the content. The two engines exchange three kinds of news:
+//! [`crate::objects`], has the content. The two engines exchange three kinds of news:
 //!
 //! 1. The value engine sends `Event::Named` when a value arrives that names an object. Each such *arrival* gets a
 //!    number. A `Naming` has that number, the tenant and the object.
@@ -14,7 +14,7 @@ use overlay_protocol::identity::TenantId;
 use overlay_protocol::object::ObjectName;
 use overlay_protocol::values::model::entry::Entry;
 
-use crate::transfer::{Event, Naming};
+use crate::objects::{Event, Naming};
 
 /// The large values as they were at the last update, and the objects that they name.
 #[derive(Debug, Default)]
@@ -108,7 +108,7 @@ impl NamedObjects {
         events
     }
 
-    /// The values that name lost objects. Each item of `lost` has the number of the arrival for which `transfer` has
+    /// The values that name lost objects. Each item of `lost` has the number of the arrival for which `crate::objects` has
     /// searched.
     ///
     /// An object is left out if another value has named it since that arrival. The writer of that value may have

@@ -17,7 +17,7 @@ use overlay_protocol::values::model::entry::Entry;
 
 use super::tenant::Tenant;
 use super::tenants::Tenants;
-use crate::transfer::StreamId;
+use crate::objects::StreamId;
 use crate::values::storage::capacity::Usage;
 use crate::values::storage::report_shares::{choose_victim, owner};
 use crate::values::writes::writer::WriterEffect;

@@ -20,7 +20,7 @@ use overlay_protocol::values::records::write_record::UNCONFIRMED;
 
 use super::watchers::Watchers;
 use crate::gossip;
-use crate::transfer::{Command, StreamId};
+use crate::objects::{Command, StreamId};
 use crate::values::replication::admission;
 use crate::values::replication::replica::Replica;
 use crate::values::storage::table::TableContext;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_protocol::values::model::filters::FilterMap;
 
 use super::watcher::Watcher;
-use crate::transfer::StreamId;
+use crate::objects::StreamId;
 
 /// The streams of watchers by their keys. The daemon's limit on streams bounds it.
 #[derive(Debug, Default)]

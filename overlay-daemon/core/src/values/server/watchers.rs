@@ -18,7 +18,7 @@ use overlay_protocol::values::records::standing::{ClientVersion, Standing};
 use super::watch_index::WatchIndex;
 use super::watcher::{Heads, Watcher};
 use crate::gossip::LinkOutboxes;
-use crate::transfer::{Command, StreamId};
+use crate::objects::{Command, StreamId};
 use crate::values::storage::notes::Note;
 use crate::values::storage::table::ValueTable;
 

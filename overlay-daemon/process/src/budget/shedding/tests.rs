@@ -1,7 +1,7 @@
 use std::cell::Cell;
 use std::future::pending;
 
-use overlay_sync::CountedBytes;
+use overlay_shared_state::CountedBytes;
 use tokio::task::{JoinHandle, LocalSet, spawn_local};
 
 use super::*;

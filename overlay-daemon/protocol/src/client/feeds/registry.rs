@@ -6,8 +6,9 @@ use super::interest::Interest;
 use super::shared_buffer::{End, SharedBuffer};
 use super::shell::{Feed, FeedRequest, Feeds, Place};
 use super::topics::Topics;
+use crate::client::subscriber::{Buffer, JoinPoint, Position, Start};
 use crate::counts::Cause;
-use crate::subscriber::{Buffer, Doubt, JoinPoint, Position, Start};
+use crate::doubt::Doubt;
 use crate::time::Time;
 
 /// The live feeds of a token: the newest, and those that it is replacing. Each gets its own copy of a message.

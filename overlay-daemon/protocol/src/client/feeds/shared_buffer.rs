@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-use overlay_sync::ByteCounter;
+use overlay_shared_state::ByteCounter;
 
 use super::topics::Topics;
+use crate::client::subscriber::{Buffer, Cursor, Item, JoinPoint, Position, Read, Reader, Start};
 use crate::counts::Cause;
-use crate::subscriber::{Buffer, Cursor, Doubt, Item, JoinPoint, Position, Read, Reader, Start};
+use crate::doubt::Doubt;
 use crate::time::Time;
 
 /// A buffer keeps so much however short memory is, so that readers can take their turns in a burst.

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use super::shared_buffer::SharedBuffer;
 use super::topics::Topics;
-use crate::subscriber::{Doubt, JoinPoint, Position, Start, TableSizes};
+use crate::client::subscriber::{JoinPoint, Position, Start, TableSizes};
+use crate::doubt::Doubt;
 
 /// An open feed. It ends when it is dropped.
 pub trait Feed {

@@ -8,7 +8,8 @@ use super::registry::{Occasion, Registry};
 use super::shared_buffer::End;
 use super::shell::{Feed, Feeds};
 use super::topics::Topics;
-use crate::subscriber::{Doubt, Item, Position, Reader, Start};
+use crate::client::subscriber::{Item, Position, Reader, Start};
+use crate::doubt::Doubt;
 use crate::time::{Millis, Time};
 
 /// How often a subscription tries to move to the newest live feed, until it is there.

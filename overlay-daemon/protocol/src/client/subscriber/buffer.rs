@@ -18,14 +18,14 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use overlay_sync::{ByteCounter, CountedBytes};
+use overlay_shared_state::{ByteCounter, CountedBytes};
 
 use super::by_time::Coverage;
-use super::doubt::Doubt;
 use super::flows::FlowMessage;
 use super::position::Position;
 use super::reader_flows::FlowRecord;
 use crate::counts::{Counts, Serial};
+use crate::doubt::Doubt;
 use crate::identity::{Incarnation, Topic};
 use crate::message::PublisherId;
 

@@ -13,7 +13,7 @@ mod position;
 mod start;
 mod flows;
 mod reader_flows;
-mod doubt;
+mod doubt_reporter;
 mod reassembly;
 mod by_time;
 mod subscription;
@@ -24,8 +24,6 @@ mod reader;
 mod tests;
 
 pub use buffer::{Buffer, Cursor, Item, JoinPoint};
-pub use doubt::GRACE_MS;
-pub use doubt::{Doubt, SILENCE_MS};
 pub use position::{Position, PositionError};
 pub use reader::{Read, Reader};
 pub use reassembly::{InvalidEvent, Message};

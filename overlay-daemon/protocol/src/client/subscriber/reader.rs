@@ -4,14 +4,14 @@
 //!
 //! Times are milliseconds since 1970.
 
-use overlay_sync::ByteCounter;
+use overlay_shared_state::ByteCounter;
 
 use super::buffer::{Buffer, Cursor, Entry, Item, JoinPoint};
-use super::doubt::Doubt;
 use super::flows::Novelty;
 use super::position::Position;
 use super::reader_flows::ReaderFlows;
 use crate::counts::{Cause, Counts};
+use crate::doubt::Doubt;
 use crate::identity::Topic;
 
 /// A reader whose next item has waited for longer than this is behind.

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use overlay_sync::{ByteCounter, CountedBytes};
+use overlay_shared_state::{ByteCounter, CountedBytes};
 
 use super::flows::{Flow, FlowMessage, Novelty};
 use crate::counts::Serial;

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::by_time::Watermark;
-use super::doubt::{Doubt, DoubtReporter, GRACE_MS};
+use super::doubt_reporter::DoubtReporter;
 use super::flows::{FlowMessage, Flows, Novelty};
 use super::position::Position;
 use super::reassembly::{InvalidEvent, Message, Reassembly, Received};
@@ -15,6 +15,7 @@ use super::start::Start;
 use super::tables::TableSizes;
 use crate::control::{Follow, LaterOperation, json};
 use crate::counts::Cause;
+use crate::doubt::{Doubt, GRACE_MS};
 use crate::freshness::{FRESH_MS, Freshness, PONG_TIMEOUT_MS};
 use crate::identity::{Incarnation, TenantId, Topic, TopicFilter};
 use crate::record::{Progress, Reached, Record};

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::counts::{Cause, Counts, MAX_LISTED, Serial};
+use crate::doubt::Doubt;
 use crate::identity::{Incarnation, TenantId, Topic};
 use crate::message::{Envelope, MessageId, Origin, PublisherId};
 use crate::record::{Label, Progress, Reached, Record};

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use super::client_clock::ClientClock;
 use super::recent::{MAX_RECENT_BYTES, RecentEntries};
+use crate::client::values::mirroring::interests::ReaderId;
+use crate::client::values::mirroring::mirror::reading::Reader;
+use crate::client::values::mirroring::mirror::{Mirror, StaleSession};
+use crate::client::values::mirroring::state::{Answer, State};
 use crate::identity::{Topic, TopicFilter};
 use crate::time::{Millis, Time};
-use crate::values::cache::interests::ReaderId;
-use crate::values::cache::mirror::reading::Reader;
-use crate::values::cache::mirror::{Mirror, StaleSession};
-use crate::values::cache::state::{Answer, State};
 use crate::values::model::entry::Entry;
 use crate::values::model::reports;
 use crate::values::model::store::Store;

@@ -1,7 +1,7 @@
 //! A client's side of one write, through all its attempts.
 //!
-//! `records::write_record` explains the exchange, and why every attempt carries the same clock. `writes::versioning`
-//! has the daemon's side.
+//! [`crate::values::records::write_record`] explains the exchange, and why every attempt carries the same clock.
+//! `core/src/values/writes/versioning.rs` has the daemon's side.
 //!
 //! For each attempt, send [`Write::start`], [`Write::batches`] and [`Write::commit`]. Then pass on what the daemon
 //! answers, or call [`Write::handle_no_answer`].
@@ -19,7 +19,7 @@ use crate::identity::TopicFilter;
 use crate::time::{Millis, Time};
 use crate::values::model::entry::{Entry, Version};
 use crate::values::records::client_record::{Request, Scope};
-use crate::values::records::write_record::{Accepted, Commit, Intent, Offer, Tagger};
+use crate::values::records::write_record::{Accepted, Commit, Intent, Offer, Tagger, WriteError};
 
 /// Identifies a write, so that its repetition counts as the same one.
 #[derive(Clone, Copy, Debug)]
@@ -29,21 +29,6 @@ pub enum WriteId {
     /// The application may repeat it too, also through another client, which doesn't know the clock. So daemons keep a
     /// receipt of the write, by which they recognize a repetition.
     Idempotent(u64),
-}
-
-/// Why a write can't go on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum WriteError {
-    /// Never returned. The Rust library exposes this type, and programs may still name the variant.
-    #[error("the daemon is too old for this write")]
-    OlderDaemon,
-    /// The daemon refuses the write's version. The write must not get another version, since it may have taken effect
-    /// with the first.
-    #[error("the daemon no longer accepts the version with which it was first sent")]
-    TooOld,
-    /// The daemon has broken the protocol.
-    #[error("the daemon sent an answer that cannot be read")]
-    Malformed,
 }
 
 /// How far the present attempt has come.

@@ -14,8 +14,8 @@ use std::fmt;
 use bytes::{Buf, BufMut};
 
 use crate::counts::Cause;
+use crate::doubt::Doubt;
 use crate::identity::{Topic, TopicFilter};
-use crate::subscriber::Doubt;
 use crate::values::model::entry::{Entry, Kind};
 use crate::values::model::filters::overlap;
 use crate::values::model::horizon::Horizon;

@@ -17,6 +17,21 @@ use crate::values::model::wire::{Batch, pack, unpack};
 /// The client recognises this exact text, and concludes that the write may have taken effect.
 pub const UNCONFIRMED: Rejection = Rejection::unavailable("no peer has confirmed the write in time");
 
+/// Why a write can't go on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WriteError {
+    /// Never returned. The Rust library exposes this type, and programs may still name the variant.
+    #[error("the daemon is too old for this write")]
+    OlderDaemon,
+    /// The daemon refuses the write's version. The write must not get another version, since it may have taken effect
+    /// with the first.
+    #[error("the daemon no longer accepts the version with which it was first sent")]
+    TooOld,
+    /// The daemon has broken the protocol.
+    #[error("the daemon sent an answer that cannot be read")]
+    Malformed,
+}
+
 /// What a client wants to happen with the drafts that it has sent.
 ///
 /// The daemon ignores the intent in two cases: if it recognises the request as stored before, and for a replace, whose

@@ -13,8 +13,8 @@
 //! The table does no I/O. It queues an `Output` for the shell. So a session ends in three steps:
 //!
 //! 1. The table marks the session as closing, and queues `Output::Close`, at once or when the outbox is sent.
-//! 2. The shell closes the connection, and tells the node.
-//! 3. The node calls `remove`. Until then, the session keeps its entry and its memory.
+//! 2. The shell closes the connection, and tells the `Daemon`.
+//! 3. The `Daemon` calls `remove`. Until then, the session keeps its entry and its memory.
 
 mod sending;
 mod rejections;
@@ -30,16 +30,16 @@ use overlay_protocol::status::Reason;
 use overlay_protocol::time::Millis;
 use overlay_protocol::transport::Transport;
 pub use sending::BATCH_BYTES;
-pub(in crate::node) use sending::PARTIAL;
+pub(in crate::daemon) use sending::PARTIAL;
 
 use self::recent_batches::RecentBatches;
 use self::requests::PendingRequest;
 use super::session_state::{PeerSession, SessionState, StreamKind};
 use crate::admission::Scope;
 use crate::admission::shares::SharedQuota;
+use crate::daemon::model::events::{GossipFrames, Output, SessionId};
 use crate::gossip::LinkId;
 use crate::memory::MemoryBudget;
-use crate::node::model::events::{GossipFrames, Output, SessionId};
 use crate::outbox::Outbox;
 
 /// A session with its outbox and its accounting.
@@ -89,11 +89,11 @@ struct Usage {
 
 /// A client that may be evicted: see [`SessionTable::idle_clients`].
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct IdleClient {
-    pub(in crate::node) id: SessionId,
-    pub(in crate::node) transport: Option<Transport>,
+pub(in crate::daemon) struct IdleClient {
+    pub(in crate::daemon) id: SessionId,
+    pub(in crate::daemon) transport: Option<Transport>,
     /// The memory that closing the session would free.
-    pub(in crate::node) memory_bytes: u64,
+    pub(in crate::daemon) memory_bytes: u64,
 }
 
 /// All sessions of a daemon.
@@ -102,7 +102,7 @@ pub(in crate::node) struct IdleClient {
 /// ([`Self::add_stream`], [`Self::start_upload`] and so on). The memory budget then always agrees with
 /// what the sessions use.
 #[derive(Debug)]
-pub(in crate::node) struct SessionTable {
+pub(in crate::daemon) struct SessionTable {
     /// Boxed, because the nodes of a B-tree with rising keys are half empty.
     entries: BTreeMap<SessionId, Box<Entry>>,
     /// The gossip sessions with peers, by the id that the gossip engine uses for them.
@@ -132,14 +132,14 @@ pub(in crate::node) struct SessionTable {
     recent_batches: RecentBatches,
     /// Bytes of the budget that are used outside sessions, as by messages and read buffers.
     other_memory: u64,
-    /// What the shell has yet to do, from all parts of the node.
+    /// What the shell has yet to do, from all parts of the `Daemon`.
     outputs: VecDeque<Output>,
     /// Counts the frames on gossip streams, sent and received.
-    pub(in crate::node) gossip_frames: GossipFrames,
+    pub(in crate::daemon) gossip_frames: GossipFrames,
 }
 
 impl SessionTable {
-    pub(in crate::node) fn new(config: &DaemonConfig, now: Millis) -> Self {
+    pub(in crate::daemon) fn new(config: &DaemonConfig, now: Millis) -> Self {
         Self {
             entries: BTreeMap::new(),
             links: BTreeMap::new(),
@@ -161,7 +161,7 @@ impl SessionTable {
     }
 
     /// Applies changed limits to all sessions. Nothing that is queued is dropped.
-    pub(in crate::node) fn handle_config(&mut self, config: &DaemonConfig, now: Millis) {
+    pub(in crate::daemon) fn handle_config(&mut self, config: &DaemonConfig, now: Millis) {
         let overlay = &config.overlay;
         let gossip = &config.gossip;
         self.quota.handle_config(config, now);
@@ -194,7 +194,7 @@ impl SessionTable {
     /// frames of each lane of the outbox.
     ///
     /// A session that was not admitted has `state.rejection` set, and stays only until its HELLO is answered with that.
-    pub(in crate::node) fn insert(
+    pub(in crate::daemon) fn insert(
         &mut self,
         id: SessionId,
         mut state: SessionState,
@@ -221,7 +221,7 @@ impl SessionTable {
     }
 
     /// Removes a session whose connection is closed, and releases its memory and requests.
-    pub(in crate::node) fn remove(&mut self, id: SessionId) -> Option<SessionState> {
+    pub(in crate::daemon) fn remove(&mut self, id: SessionId) -> Option<SessionState> {
         let mut entry = self.entries.remove(&id)?;
         if let Some(at) = entry.deadline {
             self.deadlines.remove(&(at, id));
@@ -242,55 +242,55 @@ impl SessionTable {
         Some(entry.state)
     }
 
-    pub(in crate::node) fn get(&self, id: SessionId) -> Option<&SessionState> {
+    pub(in crate::daemon) fn get(&self, id: SessionId) -> Option<&SessionState> {
         self.entries.get(&id).map(|entry| &entry.state)
     }
 
-    pub(in crate::node) fn get_mut(&mut self, id: SessionId) -> Option<&mut SessionState> {
+    pub(in crate::daemon) fn get_mut(&mut self, id: SessionId) -> Option<&mut SessionState> {
         self.entries.get_mut(&id).map(|entry| &mut entry.state)
     }
 
-    pub(in crate::node) fn stream(&self, id: SessionId, corr_id: u64) -> Option<&Stream<StreamKind>> {
+    pub(in crate::daemon) fn stream(&self, id: SessionId, corr_id: u64) -> Option<&Stream<StreamKind>> {
         self.get(id)?.protocol.stream(corr_id)
     }
 
-    /// What a stream is used for, with the node's state for that use.
-    pub(in crate::node) fn stream_kind_mut(&mut self, id: SessionId, corr_id: u64) -> Option<&mut StreamKind> {
+    /// What a stream is used for, with the `Daemon`'s state for that use.
+    pub(in crate::daemon) fn stream_kind_mut(&mut self, id: SessionId, corr_id: u64) -> Option<&mut StreamKind> {
         Some(&mut self.get_mut(id)?.protocol.stream_mut(corr_id)?.kind)
     }
 
     /// Like [`Self::get_mut`], but returns None for a session that is closing.
-    pub(in crate::node) fn open_mut(&mut self, id: SessionId) -> Option<&mut SessionState> {
+    pub(in crate::daemon) fn open_mut(&mut self, id: SessionId) -> Option<&mut SessionState> {
         self.entries.get_mut(&id).filter(|entry| !entry.closing).map(|entry| &mut entry.state)
     }
 
     /// Whether a session is closing, or is gone already.
-    pub(in crate::node) fn is_closing(&self, id: SessionId) -> bool {
+    pub(in crate::daemon) fn is_closing(&self, id: SessionId) -> bool {
         self.entries.get(&id).is_none_or(|entry| entry.closing)
     }
 
-    pub(in crate::node) fn iter(&self) -> impl Iterator<Item = (SessionId, &SessionState)> {
+    pub(in crate::daemon) fn iter(&self) -> impl Iterator<Item = (SessionId, &SessionState)> {
         self.entries.iter().map(|(id, entry)| (*id, &entry.state))
     }
 
-    pub(in crate::node) fn iter_mut(&mut self) -> impl Iterator<Item = (SessionId, &mut SessionState)> {
+    pub(in crate::daemon) fn iter_mut(&mut self) -> impl Iterator<Item = (SessionId, &mut SessionState)> {
         self.entries.iter_mut().map(|(id, entry)| (*id, &mut entry.state))
     }
 
-    pub(in crate::node) fn is_empty(&self) -> bool {
+    pub(in crate::daemon) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    pub(in crate::node) fn admitted(&self) -> usize {
+    pub(in crate::daemon) fn admitted(&self) -> usize {
         self.entries.len() - self.rejected
     }
 
-    pub(in crate::node) fn rejected(&self) -> usize {
+    pub(in crate::daemon) fn rejected(&self) -> usize {
         self.rejected
     }
 
     /// Frames and bytes that wait in a session's outbox.
-    pub(in crate::node) fn queued(&self, id: SessionId) -> (usize, usize) {
+    pub(in crate::daemon) fn queued(&self, id: SessionId) -> (usize, usize) {
         self.entries.get(&id).map_or((0, 0), |entry| (entry.outbox.len(), entry.outbox.bytes()))
     }
 
@@ -299,7 +299,7 @@ impl SessionTable {
     ///
     /// Admission evicts such clients to make room for a new session, or under memory pressure. `min_age_ms` spares a
     /// client that has only just connected.
-    pub(in crate::node) fn idle_clients(&self, min_age_ms: u64, now: Millis) -> impl Iterator<Item = IdleClient> {
+    pub(in crate::daemon) fn idle_clients(&self, min_age_ms: u64, now: Millis) -> impl Iterator<Item = IdleClient> {
         let is_idle = move |entry: &Entry| {
             let delivering = entry.outbox.has_messages() || entry.writer == Writer::Busy { delivering: true };
             entry.state.is_client()
@@ -321,7 +321,7 @@ impl SessionTable {
 
     /// Registers a session as a link, and limits the rate of gossip in both directions. `burst` is the number of frames
     /// a second that this daemon sends to the peer. The limit on what the peer sends is derived from that number.
-    pub(in crate::node) fn add_link(&mut self, link: LinkId, id: SessionId, burst: u32, now: Millis) {
+    pub(in crate::daemon) fn add_link(&mut self, link: LinkId, id: SessionId, burst: u32, now: Millis) {
         self.links.insert(link, id);
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.outbox.limit(burst, now);
@@ -330,21 +330,21 @@ impl SessionTable {
     }
 
     /// How many frames of a session have counted against the gossip cap.
-    pub(in crate::node) fn capped_frames(&self, id: SessionId) -> u64 {
+    pub(in crate::daemon) fn capped_frames(&self, id: SessionId) -> u64 {
         self.entries.get(&id).map_or(0, |entry| entry.outbox.capped_frames())
     }
 
-    pub(in crate::node) fn link_count(&self) -> usize {
+    pub(in crate::daemon) fn link_count(&self) -> usize {
         self.links.len()
     }
 
     /// The ids of the sessions with peers, copied so that the caller can change the table while it iterates.
-    pub(in crate::node) fn linked(&self) -> Vec<SessionId> {
+    pub(in crate::daemon) fn linked(&self) -> Vec<SessionId> {
         self.links.values().copied().collect()
     }
 
     /// The sessions with peers. This uses `links`, to avoid a scan of thousands of clients.
-    pub(in crate::node) fn peers(&self) -> impl Iterator<Item = (SessionId, &SessionState, &PeerSession)> {
+    pub(in crate::daemon) fn peers(&self) -> impl Iterator<Item = (SessionId, &SessionState, &PeerSession)> {
         self.links.values().filter_map(|id| {
             let state = self.get(*id)?;
             Some((*id, state, state.peer()?))
@@ -354,7 +354,7 @@ impl SessionTable {
     // Closing and deadlines.
 
     /// Closes a session without sending its queued frames. With a `reason`, the close is counted as a rejection.
-    pub(in crate::node) fn close(&mut self, id: SessionId, reason: Option<Reason>) {
+    pub(in crate::daemon) fn close(&mut self, id: SessionId, reason: Option<Reason>) {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.closing = true;
             if let Some(reason) = reason {
@@ -365,7 +365,7 @@ impl SessionTable {
     }
 
     /// Closes a session once everything that it has queued is sent. Nothing more is read from it.
-    pub(in crate::node) fn close_when_sent(&mut self, id: SessionId) {
+    pub(in crate::daemon) fn close_when_sent(&mut self, id: SessionId) {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.closing = true;
             self.outputs.push_back(Output::PauseReading(id, Millis::NEVER));
@@ -382,7 +382,7 @@ impl SessionTable {
     }
 
     /// Closes every session without sending its queued frames. The daemon calls this when it shuts down.
-    pub(in crate::node) fn close_all(&mut self) {
+    pub(in crate::daemon) fn close_all(&mut self) {
         self.outputs.extend(self.entries.keys().map(|id| Output::Close(*id)));
         for entry in self.entries.values_mut() {
             entry.closing = true;
@@ -390,7 +390,7 @@ impl SessionTable {
     }
 
     /// Updates a session's deadline. Call it after a change to the timers of its protocol state machine.
-    pub(in crate::node) fn schedule(&mut self, id: SessionId) {
+    pub(in crate::daemon) fn schedule(&mut self, id: SessionId) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         if let Some(old) = entry.deadline.take() {
             self.deadlines.remove(&(old, id));
@@ -403,25 +403,25 @@ impl SessionTable {
 
     /// Removes the earliest deadline if it has passed, and returns its session. That session may be gone already. The
     /// caller handles the timeout, and calls `schedule` for the next one.
-    pub(in crate::node) fn pop_due(&mut self, now: Millis) -> Option<SessionId> {
+    pub(in crate::daemon) fn pop_due(&mut self, now: Millis) -> Option<SessionId> {
         let (_, id) = self.deadlines.first().copied().filter(|(at, _)| *at <= now)?;
         self.deadlines.pop_first();
         Some(id)
     }
 
-    pub(in crate::node) fn poll_timeout(&self) -> Option<Millis> {
+    pub(in crate::daemon) fn poll_timeout(&self) -> Option<Millis> {
         self.deadlines.first().map(|(at, _)| *at)
     }
 }
 
 #[cfg(test)]
 impl SessionTable {
-    pub(in crate::node) fn len(&self) -> usize {
+    pub(in crate::daemon) fn len(&self) -> usize {
         self.entries.len()
     }
 
     /// Recomputes the memory of all sessions from scratch, to check [`Self::reserved`].
-    pub(in crate::node) fn count_memory(&self) -> u64 {
+    pub(in crate::daemon) fn count_memory(&self) -> u64 {
         use super::session_state::Upload;
         use crate::memory::SESSION_BYTES;
         let of_streams = |state: &SessionState| {
@@ -442,7 +442,7 @@ impl SessionTable {
     }
 
     /// Takes everything that a session has queued.
-    pub(in crate::node) fn take_queued(&mut self, id: SessionId, now: Millis) -> Vec<overlay_protocol::frame::Frame> {
+    pub(in crate::daemon) fn take_queued(&mut self, id: SessionId, now: Millis) -> Vec<overlay_protocol::frame::Frame> {
         self.entries.get_mut(&id).map(|entry| entry.outbox.take(usize::MAX, now)).unwrap_or_default()
     }
 }

@@ -15,8 +15,8 @@ use overlay_protocol::session::Stream;
 use overlay_protocol::status::{Reason, Refusal, Rejection, Status};
 
 use super::SessionTable;
-use crate::node::state::session_state::StreamKind;
-use crate::node::{Output, SessionId};
+use crate::daemon::state::session_state::StreamKind;
+use crate::daemon::{Output, SessionId};
 use crate::routine::counted_reason;
 
 impl SessionTable {
@@ -24,12 +24,12 @@ impl SessionTable {
     ///
     /// The frame counts as [useless](overlay_protocol::flood). A START counts several times, because verifying its token's
     /// signature was expensive (F6).
-    pub(in crate::node) fn reject(&mut self, id: SessionId, request: &Frame, rejection: &Rejection, end: bool) {
+    pub(in crate::daemon) fn reject(&mut self, id: SessionId, request: &Frame, rejection: &Rejection, end: bool) {
         self.refuse(id, request, rejection.clone().into(), end);
     }
 
     /// Like [`Self::reject`], with a text after the rejection's message.
-    pub(in crate::node) fn refuse(&mut self, id: SessionId, request: &Frame, refusal: Refusal, end: bool) {
+    pub(in crate::daemon) fn refuse(&mut self, id: SessionId, request: &Frame, refusal: Refusal, end: bool) {
         let useless = if request.flags.has(Flags::START) { FRAMES_PER_START } else { 1 };
         self.count_useless(id, useless);
         let response = self.counted_response(id, request, refusal, end);
@@ -37,7 +37,7 @@ impl SessionTable {
     }
 
     /// Sends the rejection of a stream that was just closed, after the frames that are queued for that stream.
-    pub(in crate::node) fn reject_stream(
+    pub(in crate::daemon) fn reject_stream(
         &mut self,
         id: SessionId,
         corr_id: u64,
@@ -58,7 +58,7 @@ impl SessionTable {
     }
 
     /// Sends a rejection of the session itself, then closes it.
-    pub(in crate::node) fn reject_session(&mut self, id: SessionId, rejection: &Rejection) {
+    pub(in crate::daemon) fn reject_session(&mut self, id: SessionId, rejection: &Rejection) {
         // The stand-in request has the `corr_id` 0, because the rejection belongs to no stream.
         let request = Frame::new(Flags::REQ, AppProto::CONTROL, TenantId(0), 0, Bytes::new());
         let response = self.counted_response(id, &request, rejection.clone().into(), true);
@@ -91,8 +91,8 @@ impl SessionTable {
     /// Counts a rejection of a session or of its request, unless it is [routine](crate::routine). Every healthy mesh
     /// sends routine rejections, such as "the daemon is stopping", so they must not raise alerts.
     ///
-    /// `Node` also calls this for a new session that it closes without sending the rejection.
-    pub(in crate::node) fn count_unless_routine(&mut self, id: SessionId, rejection: &Rejection) {
+    /// `Daemon` also calls this for a new session that it closes without sending the rejection.
+    pub(in crate::daemon) fn count_unless_routine(&mut self, id: SessionId, rejection: &Rejection) {
         if let Some(reason) = counted_reason(rejection) {
             self.count_rejection_of(id, reason);
         }
@@ -106,7 +106,7 @@ impl SessionTable {
     }
 
     /// Counts something that was dropped without an answer, such as a peer's record.
-    pub(in crate::node) fn count_rejection(&mut self, reason: Reason) {
+    pub(in crate::daemon) fn count_rejection(&mut self, reason: Reason) {
         self.output(Output::Rejected(reason));
     }
 }

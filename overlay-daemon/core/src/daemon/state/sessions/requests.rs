@@ -19,8 +19,8 @@ use super::SessionTable;
 use crate::admission::request_kind::{InFlight, Rate, RequestKind};
 use crate::admission::shares::{ApplicationStats, ShareIndex};
 use crate::admission::throttle::Usages;
-use crate::node::model::request::{Request, Turn};
-use crate::node::{Output, SessionId};
+use crate::daemon::model::request::{Request, Turn};
+use crate::daemon::{Output, SessionId};
 
 /// After this many ticks of one second, a write holds a slot only while it waits for the daemon.
 const LONG_WRITE_TICKS: u8 = 2;
@@ -45,7 +45,7 @@ impl PendingRequest {
 /// Quotas.
 impl SessionTable {
     /// Checks that the session, its application and the daemon have a slot for another request in flight.
-    pub(in crate::node) fn check_slot(&self, id: SessionId, rule: InFlight) -> Result<(), Rejection> {
+    pub(in crate::daemon) fn check_slot(&self, id: SessionId, rule: InFlight) -> Result<(), Rejection> {
         let Some(state) = self.get(id) else { return Ok(()) };
         match rule {
             InFlight::Exempt => return Ok(()),
@@ -57,7 +57,7 @@ impl SessionTable {
     }
 
     /// Charges a request to the rate limits that `rule` selects.
-    pub(in crate::node) fn take_rate(&mut self, id: SessionId, rule: Rate, now: Millis) -> Result<(), Rejection> {
+    pub(in crate::daemon) fn take_rate(&mut self, id: SessionId, rule: Rate, now: Millis) -> Result<(), Rejection> {
         let Some(state) = self.get_mut(id) else { return Ok(()) };
         let share = state.share;
         match rule {
@@ -76,22 +76,22 @@ impl SessionTable {
     }
 
     /// Checks that a session's application has paid for its earlier messages.
-    pub(in crate::node) fn check_debt(&self, id: SessionId, now: Millis) -> Result<(), Rejection> {
+    pub(in crate::daemon) fn check_debt(&self, id: SessionId, now: Millis) -> Result<(), Rejection> {
         self.quota.check_debt(self.share(id), self.shared_utilization(), now)
     }
 
     /// Checks that a session's application has not gone into debt during an upload.
-    pub(in crate::node) fn check_new_debt(&self, id: SessionId, now: Millis) -> Result<(), Rejection> {
+    pub(in crate::daemon) fn check_new_debt(&self, id: SessionId, now: Millis) -> Result<(), Rejection> {
         self.quota.check_new_debt(self.share(id), self.shared_utilization(), now)
     }
 
     /// Charges a session's application for a published message.
-    pub(in crate::node) fn charge_size(&mut self, id: SessionId, size: u32, now: Millis) {
+    pub(in crate::daemon) fn charge_size(&mut self, id: SessionId, size: u32, now: Millis) {
         self.quota.charge_chunks(self.share(id), chunk_count(size).max(1), self.shared_utilization(), now);
     }
 
     /// What a session's application has recently published. An unnamed client stands for itself.
-    pub(in crate::node) fn usage_mut(&mut self, id: SessionId) -> Option<&mut Usages> {
+    pub(in crate::daemon) fn usage_mut(&mut self, id: SessionId) -> Option<&mut Usages> {
         let state = &mut self.entries.get_mut(&id)?.state;
         Some(self.quota.usage_mut(state.share).unwrap_or(&mut state.limits.usage))
     }
@@ -106,30 +106,30 @@ impl SessionTable {
         self.get(id).map(|state| state.share).unwrap_or_default()
     }
 
-    pub(in crate::node) fn application(&self, id: SessionId) -> Option<&ApplicationName> {
+    pub(in crate::daemon) fn application(&self, id: SessionId) -> Option<&ApplicationName> {
         self.quota.name(self.share(id))
     }
 
     /// Counts a message that the daemon has taken, for its session and its application.
-    pub(in crate::node) fn count_published(&mut self, id: SessionId, size: u32, now: Millis) {
+    pub(in crate::daemon) fn count_published(&mut self, id: SessionId, size: u32, now: Millis) {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.state.published.add_message(size, now);
             self.quota.count_published(entry.state.share, size);
         }
     }
 
-    pub(in crate::node) fn application_stats(&self) -> impl Iterator<Item = &ApplicationStats> {
+    pub(in crate::daemon) fn application_stats(&self) -> impl Iterator<Item = &ApplicationStats> {
         self.quota.stats()
     }
 
-    pub(in crate::node) fn requests_in_flight(&self) -> u32 {
+    pub(in crate::daemon) fn requests_in_flight(&self) -> u32 {
         self.quota.total().inflight()
     }
 
     /// The utilization of the queues that delay writes, in percent: the higher of the stalled requests in flight and
     /// the outboxes of peers. The requests count as stalled once one of them has waited for a whole tick. The daemon's
     /// readiness depends on this number.
-    pub(in crate::node) fn queue_utilization(&self) -> u8 {
+    pub(in crate::daemon) fn queue_utilization(&self) -> u8 {
         self.quota.stalled_utilization().max(self.outbox_utilization())
     }
 
@@ -145,7 +145,7 @@ impl SessionTable {
 /// Requests of any kind.
 impl SessionTable {
     /// Counts a request as in flight until it ends. Call it when the request has to wait.
-    pub(in crate::node) fn take_slot(&mut self, id: SessionId, request: &mut Request) {
+    pub(in crate::daemon) fn take_slot(&mut self, id: SessionId, request: &mut Request) {
         if !request.has_slot
             && let Some(entry) = self.entries.get_mut(&id)
         {
@@ -167,7 +167,7 @@ impl SessionTable {
 
     /// Ends a request that is answered, refused, or abandoned by its client. The output lets the metrics record its
     /// latency, under the label `route`.
-    pub(in crate::node) fn end_request(&mut self, id: SessionId, mut request: Request) {
+    pub(in crate::daemon) fn end_request(&mut self, id: SessionId, mut request: Request) {
         self.release_slot(id, &mut request);
         self.output(Output::RequestEnded { route: request.kind.rules().route, received_at: request.received_at });
     }
@@ -179,25 +179,31 @@ impl SessionTable {
     ///
     /// This ends the stream's earlier request. For example, a client opens a stream for its *copy*, the values that it
     /// keeps in memory, and adds keys to that stream at once. A single update answers both requests.
-    pub(in crate::node) fn add_pending(&mut self, id: SessionId, corr_id: u64, request: Request, turn: Turn) {
+    pub(in crate::daemon) fn add_pending(&mut self, id: SessionId, corr_id: u64, request: Request, turn: Turn) {
         self.end_pending(id, corr_id);
         self.store_pending(id, corr_id, PendingRequest { request, turn, ticks: 0 });
     }
 
-    pub(in crate::node) fn pending_kind(&self, id: SessionId, corr_id: u64) -> Option<RequestKind> {
+    pub(in crate::daemon) fn pending_kind(&self, id: SessionId, corr_id: u64) -> Option<RequestKind> {
         self.pending.get(&(id, corr_id)).map(|pending| pending.request.kind)
     }
 
     /// Reclassifies a write of values. Its first frame names no keys, so only a later batch of entries shows whether it
     /// stores values, deletes them, or carries the reports of followers. These kinds have different limits.
-    pub(in crate::node) fn set_pending_kind(&mut self, id: SessionId, corr_id: u64, kind: RequestKind) {
+    pub(in crate::daemon) fn set_pending_kind(&mut self, id: SessionId, corr_id: u64, kind: RequestKind) {
         if let Some(pending) = self.pending.get_mut(&(id, corr_id)) {
             pending.request.kind = kind;
         }
     }
 
     /// Records a further frame of a pending request. `turn` says which side acts next.
-    pub(in crate::node) fn continue_pending(&mut self, id: SessionId, corr_id: u64, turn: Turn, received_at: Duration) {
+    pub(in crate::daemon) fn continue_pending(
+        &mut self,
+        id: SessionId,
+        corr_id: u64,
+        turn: Turn,
+        received_at: Duration,
+    ) {
         let Some(mut pending) = self.pending.remove(&(id, corr_id)) else { return };
         // Latency is measured from the latest frame, so that it excludes the time of an upload.
         pending.request.received_at = received_at;
@@ -206,20 +212,20 @@ impl SessionTable {
 
     /// Marks a write as waiting for its client again, after the value engine has sent an answer that is not final. An
     /// example is the offer of a clock for the write, which the client must confirm.
-    pub(in crate::node) fn return_turn(&mut self, id: SessionId, corr_id: u64) {
+    pub(in crate::daemon) fn return_turn(&mut self, id: SessionId, corr_id: u64) {
         let Some(pending) = self.pending.remove(&(id, corr_id)) else { return };
         self.store_pending(id, corr_id, PendingRequest { turn: Turn::Client, ..pending });
     }
 
     /// Ends the stream's pending request, if it has one, and frees its slot.
-    pub(in crate::node) fn end_pending(&mut self, id: SessionId, corr_id: u64) {
+    pub(in crate::daemon) fn end_pending(&mut self, id: SessionId, corr_id: u64) {
         if let Some(pending) = self.pending.remove(&(id, corr_id)) {
             self.end_request(id, pending.request);
         }
     }
 
     /// Ages the pending requests, once a second. `object_bytes_sent` is the total of object bytes sent to peers.
-    pub(in crate::node) fn handle_tick(&mut self, object_bytes_sent: u64) {
+    pub(in crate::daemon) fn handle_tick(&mut self, object_bytes_sent: u64) {
         for ((id, corr_id), mut pending) in std::mem::take(&mut self.pending) {
             pending.ticks = pending.ticks.saturating_add(1);
             self.store_pending(id, corr_id, pending);

@@ -17,7 +17,7 @@
 //! 1. One of the methods above queues the frame. If the session's writer is idle, the session joins `sendable`, the
 //!    queue of sessions that can take a batch.
 //! 2. `poll_transmit` takes a batch from the outbox of the next such session, and marks its writer as busy.
-//! 3. When the batch is written, the node calls `handle_sent`, lets subscriptions refill the outbox, and calls
+//! 3. When the batch is written, the `Daemon` calls `handle_sent`, lets subscriptions refill the outbox, and calls
 //!    `resume_sending`.
 //!
 //! Queued frames and batches also take working memory. While it is used up, batches are small, and no further messages
@@ -36,20 +36,20 @@ use overlay_protocol::time::Millis;
 use overlay_protocol::transport::Transport;
 
 use super::{Entry, SessionTable, Writer};
+use crate::daemon::model::request::KEEPS_STREAM;
+use crate::daemon::state::session_state::StreamKind;
+use crate::daemon::{Output, SessionId};
 use crate::gossip::{Cursor, LinkId, LinkOutboxes, Step};
 use crate::memory::{FRAME_BYTES, SESSION_BYTES};
-use crate::node::model::request::KEEPS_STREAM;
-use crate::node::state::session_state::StreamKind;
-use crate::node::{Output, SessionId};
+use crate::objects::StreamId;
 use crate::outbox::{Source, TrafficClass};
-use crate::transfer::StreamId;
 use crate::values;
 
 /// The lane for all frames to subscribers. With a single lane, no message overtakes another.
 const EVENTS: TrafficClass = TrafficClass::Bulk;
 /// The status code of an interim response, after which the stream continues: an update of values, a record about
 /// objects, or an acknowledgement for flow control.
-pub(in crate::node) const PARTIAL: u16 = 206;
+pub(in crate::daemon) const PARTIAL: u16 = 206;
 /// The maximum size of a batch for a writer. A frame that is larger is sent alone.
 pub const BATCH_BYTES: usize = 256 * 1024;
 /// The maximum size of a batch while the working memory is used up. Sending a batch takes additional memory.
@@ -68,7 +68,7 @@ const QUEUE_UPDATES_BELOW_PERCENT: u8 = 60;
 
 impl SessionTable {
     /// Queues a control frame. A session that doesn't read its responses is closed.
-    pub(in crate::node) fn push(&mut self, id: SessionId, frame: Frame) {
+    pub(in crate::daemon) fn push(&mut self, id: SessionId, frame: Frame) {
         debug_assert!(!is_rejection(&frame), "a rejection must be counted");
         self.queue_control(id, frame);
     }
@@ -112,14 +112,14 @@ impl SessionTable {
     }
 
     /// Counts useless frames against a session's limit: see [`overlay_protocol::flood`].
-    pub(in crate::node) fn count_useless(&mut self, id: SessionId, frames: u32) {
+    pub(in crate::daemon) fn count_useless(&mut self, id: SessionId, frames: u32) {
         if let Some(state) = self.get_mut(id) {
             state.limits.count_useless(frames);
         }
     }
 
     /// Queues an instruction for the shell, such as to close a connection. `poll_output` hands it out.
-    pub(in crate::node) fn output(&mut self, output: Output) {
+    pub(in crate::daemon) fn output(&mut self, output: Output) {
         self.outputs.push_back(output);
     }
 
@@ -130,7 +130,7 @@ impl SessionTable {
     ///
     /// If the session is gone or closing, or the stream is no subscription, the step is `Done`, so that the caller
     /// stops reading.
-    pub(in crate::node) fn serve(
+    pub(in crate::daemon) fn serve(
         &mut self,
         (id, corr_id): (SessionId, u64),
         next: impl FnOnce(&mut Cursor, usize) -> Step,
@@ -167,7 +167,7 @@ impl SessionTable {
     }
 
     /// Queues a frame behind all messages, even if their lane is full. The caller must bound the number of such frames.
-    pub(in crate::node) fn push_last(&mut self, id: SessionId, frame: Frame) {
+    pub(in crate::daemon) fn push_last(&mut self, id: SessionId, frame: Frame) {
         debug_assert!(!is_rejection(&frame), "a rejection must be counted");
         self.queue_last(id, frame);
     }
@@ -185,7 +185,7 @@ impl SessionTable {
     ///
     /// A lane that is exactly full still takes the response. A subscription that catches up refills the lane after
     /// every batch, so the response might otherwise not find room until the subscription has read the whole log.
-    pub(in crate::node) fn push_behind_events(&mut self, id: SessionId, response: Frame) -> bool {
+    pub(in crate::daemon) fn push_behind_events(&mut self, id: SessionId, response: Frame) -> bool {
         let has_capacity = self.entries.get(&id).is_some_and(|entry| !entry.outbox.is_overfull(EVENTS));
         if has_capacity {
             self.push_last(id, response);
@@ -197,7 +197,7 @@ impl SessionTable {
     /// stream.
     ///
     /// The peer must see the START before those frames.
-    pub(in crate::node) fn push_renewal(&mut self, id: SessionId, from: u64, start: Frame) {
+    pub(in crate::daemon) fn push_renewal(&mut self, id: SessionId, from: u64, start: Frame) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         entry.outbox.move_stream(from, start.corr_id);
         entry.outbox.push_first(start);
@@ -208,7 +208,7 @@ impl SessionTable {
     /// Changes the `corr_id` of the queued frames of stream `from` to `to`.
     ///
     /// This is needed when a client renews a stream, and when a peer rejects our renewal and the old stream goes on.
-    pub(in crate::node) fn relabel(&mut self, id: SessionId, from: u64, to: u64) {
+    pub(in crate::daemon) fn relabel(&mut self, id: SessionId, from: u64, to: u64) {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.outbox.move_stream(from, to);
         }
@@ -217,12 +217,12 @@ impl SessionTable {
     /// Whether a session has nothing to send.
     ///
     /// No `handle_sent` follows then, so a subscription that pauses while it catches up needs a timer to continue.
-    pub(in crate::node) fn is_idle(&self, id: SessionId) -> bool {
+    pub(in crate::daemon) fn is_idle(&self, id: SessionId) -> bool {
         self.entries.get(&id).is_none_or(|entry| entry.writer == Writer::Idle && entry.outbox.is_empty())
     }
 
     /// The next batch for an idle writer: at most [`BATCH_BYTES`], or a single larger frame.
-    pub(in crate::node) fn poll_transmit(&mut self, now: Millis) -> Option<(SessionId, Vec<Frame>)> {
+    pub(in crate::daemon) fn poll_transmit(&mut self, now: Millis) -> Option<(SessionId, Vec<Frame>)> {
         self.recent_batches.advance(now);
         while let Some(id) = self.sendable.pop_front() {
             let has_memory = self.has_memory_to_send();
@@ -254,7 +254,7 @@ impl SessionTable {
     }
 
     /// Marks a session's writer as idle, and releases the memory of its batch.
-    pub(in crate::node) fn handle_sent(&mut self, id: SessionId, now: Millis) {
+    pub(in crate::daemon) fn handle_sent(&mut self, id: SessionId, now: Millis) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         entry.writer = Writer::Idle;
         self.recent_batches.remove(entry.batch_at, entry.usage.writing);
@@ -267,7 +267,7 @@ impl SessionTable {
     }
 
     /// Schedules a session's next batch after [`Self::handle_sent`]. Closes a closing session that has sent everything.
-    pub(in crate::node) fn resume_sending(&mut self, id: SessionId) {
+    pub(in crate::daemon) fn resume_sending(&mut self, id: SessionId) {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.mark_sendable(id, &mut self.sendable);
         }
@@ -275,7 +275,7 @@ impl SessionTable {
     }
 
     /// Whether every frame of every session was sent. A graceful shutdown waits for this.
-    pub(in crate::node) fn all_sent(&self) -> bool {
+    pub(in crate::daemon) fn all_sent(&self) -> bool {
         // During a graceful shutdown, `draining_subscriptions` have yet to catch up, so more frames will follow.
         let sent = |entry: &Entry| {
             entry.outbox.is_empty() && entry.writer == Writer::Idle && entry.state.draining_subscriptions.is_empty()
@@ -283,7 +283,7 @@ impl SessionTable {
         self.entries.values().all(|entry| sent(entry))
     }
 
-    pub(in crate::node) fn poll_output(&mut self) -> Option<Output> {
+    pub(in crate::daemon) fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 

@@ -1,8 +1,8 @@
 //! A subscription and what its daemons send.
 
 use super::*;
+use crate::client::subscriber::flows::{FlowMessage, Flows, Novelty};
 use crate::control::{Follow, LaterOperation, START_DELAY_MS, parse};
-use crate::subscriber::flows::{FlowMessage, Flows, Novelty};
 
 const DAEMON: Option<Incarnation> = Some(Incarnation(1));
 

@@ -1,9 +1,9 @@
 //! The text of positions, and messages in chunks.
 
 use super::*;
+use crate::client::subscriber::reassembly::{Reassembly, Received};
 use crate::frame::CHUNK_BYTES;
 use crate::record::split_chunks;
-use crate::subscriber::reassembly::{Reassembly, Received};
 
 #[test]
 fn a_position_without_counts_has_the_text_of_version_1() {

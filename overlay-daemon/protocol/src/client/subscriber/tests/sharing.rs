@@ -1,11 +1,11 @@
 //! What readers remember of their flows, and what that takes.
 
-use overlay_sync::ByteCounter;
+use overlay_shared_state::ByteCounter;
 use proptest::prelude::*;
 
 use super::*;
-use crate::subscriber::flows::{FlowMessage, Flows, Novelty};
-use crate::subscriber::reader_flows::{FlowRecord, ReaderFlows};
+use crate::client::subscriber::flows::{FlowMessage, Flows, Novelty};
+use crate::client::subscriber::reader_flows::{FlowRecord, ReaderFlows};
 
 fn in_flow(publisher: u8, topic: &Topic, number: u64) -> FlowMessage<'_> {
     FlowMessage { publisher: PublisherId([publisher; 16]), topic, number, skips: 0, serial: None, is_counted: true }

@@ -22,9 +22,9 @@ use super::mirror_entries::MirrorEntries;
 use super::selection::{Mode, Selection, Step};
 use crate::control::MAX_TOPICS;
 use crate::counts::Cause;
+use crate::doubt::{Doubt, GRACE_MS, SILENCE_MS};
 use crate::freshness::{FRESH_MS, Freshness};
 use crate::identity::{Incarnation, TopicFilter};
-use crate::subscriber::{Doubt, GRACE_MS, SILENCE_MS};
 use crate::time::{Millis, Time};
 use crate::values::model::entry::Entry;
 use crate::values::model::filters::distinct;
@@ -67,7 +67,7 @@ struct MirrorSession {
     has_ended: bool,
 }
 
-/// The values of some keys and prefixes. [`View::make_room`](crate::values::View::make_room) limits its size.
+/// The values of some keys and prefixes. [`View::make_room`](crate::client::values::View::make_room) limits its size.
 #[derive(Debug)]
 pub struct Mirror {
     interests: Interests,

@@ -6,7 +6,7 @@
 //! - Is it *complete*, so that a key without a value is really absent? Daemons keep values in memory, so even a current
 //!   daemon may lack keys that the mesh has lost.
 
-use crate::subscriber::Doubt;
+use crate::doubt::Doubt;
 use crate::values::model::entry::Entry;
 use crate::values::model::marks::Unfilled;
 use crate::values::records::standing::{Standing, Unknown};

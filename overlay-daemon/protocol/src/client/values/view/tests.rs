@@ -1,14 +1,14 @@
 use super::*;
+use crate::client::values::mirroring::interests::IDLE_MS;
+use crate::client::values::{Change, Mode, ReadError, Step};
 use crate::counts::Cause;
+use crate::doubt::{Doubt, SILENCE_MS};
 use crate::identity::Incarnation;
-use crate::subscriber::{Doubt, SILENCE_MS};
-use crate::values::cache::interests::IDLE_MS;
 use crate::values::model::entry::{Kind, NEVER, Stamp, Version};
 use crate::values::model::horizon::Horizon;
 use crate::values::model::marks::{FillState, Unfilled};
 use crate::values::records::client_record::{CopyProgress, KeyChange, Request};
 use crate::values::records::standing::SourceState;
-use crate::values::{Change, Mode, ReadError, Step};
 
 const TIME: Time = Time { now: Millis(0), unix_ms: 9_000 };
 const DAEMON: Option<Incarnation> = Some(Incarnation(1));

@@ -7,11 +7,11 @@
 use std::cmp::Reverse;
 
 use super::Mirror;
+use crate::client::values::mirroring::interests::{IDLE_MS, Interest, LoadState, ReadError};
+use crate::client::values::mirroring::selection::Mode;
 use crate::freshness::FRESH_MS;
 use crate::identity::TopicFilter;
 use crate::time::Millis;
-use crate::values::cache::interests::{IDLE_MS, Interest, LoadState, ReadError};
-use crate::values::cache::selection::Mode;
 use crate::values::model::entry::Entry;
 use crate::values::model::filters::stem;
 

@@ -9,12 +9,12 @@
 use std::collections::BTreeSet;
 
 use super::Mirror;
+use crate::client::values::mirroring::interests::{Interest, LoadState, MAX_WATCHED_KEYS, ReadError, ReaderId};
+use crate::client::values::mirroring::positions::Positions;
+use crate::client::values::mirroring::state::{Answer, Change, State};
 use crate::config::Values;
 use crate::identity::TopicFilter;
 use crate::time::{Millis, Time};
-use crate::values::cache::interests::{Interest, LoadState, MAX_WATCHED_KEYS, ReadError, ReaderId};
-use crate::values::cache::positions::Positions;
-use crate::values::cache::state::{Answer, Change, State};
 use crate::values::model::cursor::StoreCursor;
 use crate::values::model::entry::{Entry, Kind};
 use crate::values::model::store::Store;
@@ -35,7 +35,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// The id that stands for it in [`View::take_woken`](crate::values::View::take_woken).
+    /// The id that stands for it in [`View::take_woken`](crate::client::values::View::take_woken).
     #[must_use]
     pub fn id(&self) -> ReaderId {
         self.id

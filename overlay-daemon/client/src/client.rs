@@ -58,7 +58,7 @@ struct Shared {
     connector: Arc<Connector>,
     backlog: Arc<Backlog>,
     nonces: Nonces,
-    values: OnceLock<Arc<values::Cache>>,
+    values: OnceLock<Arc<values::ValueViews>>,
     copies: Arc<values::Copies>,
     caches: CacheRegistry,
     /// None until it is first needed.
@@ -360,8 +360,8 @@ impl Client {
     #[must_use]
     pub fn values(&self) -> Values {
         let Shared { connector, values, copies, .. } = &*self.shared;
-        let cache = values.get_or_init(|| Arc::new(values::Cache::new(connector.clock)));
-        Values::new(Arc::clone(connector), Arc::clone(cache), Arc::clone(copies), self.token.clone(), self.tenant)
+        let views = values.get_or_init(|| Arc::new(values::ValueViews::new(connector.clock)));
+        Values::new(Arc::clone(connector), Arc::clone(views), Arc::clone(copies), self.token.clone(), self.tenant)
     }
 
     /// Closes the session for publishing. Messages without an answer are given up: await their receipts first.

@@ -6,9 +6,9 @@
 //! | When | What happens |
 //! | --- | --- |
 //! | The sum is above 3/4 of the limit. | Buffers that only make it faster stop growing: see [`Budget::buffer_allowance`] and [`Budget::is_congested`]. |
-//! | The sum is near the limit. | New work is refused, in the order of its [`Priority`]. Some work first evicts caches, if that makes it fit. |
+//! | The sum is near the limit. | New work is refused, in the order of its [`Priority`]. Some work first evicts [`Reclaimable`] memory, if that makes it fit. |
 //! | The sum is above the limit. | [Large steps wait](Budget::await_allocator) until the allocator has returned its free memory. |
-//! | The count is above the limit. | Admitted work has grown, or the limit was lowered. Caches are evicted, and connections whose clients don't read are closed. |
+//! | The count is above the limit. | Admitted work has grown, or the limit was lowered. Reclaimable memory is evicted, and connections whose clients don't read are closed. |
 //! | What the process [really holds](Budget::held) is above the limit. | The same, and then the largest work is ended: see `shedding`. |
 
 mod cgroup;
@@ -88,9 +88,9 @@ fn headroom(limit: u64) -> u64 {
     (limit / 32).max(MIN_HEADROOM_BYTES).min(limit / 8)
 }
 
-/// What a process keeps although no open work needs it. A budget calls these methods from its own, so a cache must not use
-/// the budget while it is locked.
-pub trait Caches: Send + Sync {
+/// What a process keeps although no open work needs it. A budget calls these methods from its own, so an implementation
+/// must not use the budget while it holds a lock.
+pub trait Reclaimable: Send + Sync {
     /// How many of the `wanted` bytes [`Self::evict`] could free.
     fn evictable_bytes(&self, wanted: u64) -> u64;
 
@@ -103,17 +103,17 @@ pub trait Caches: Send + Sync {
     /// Frees what costs next to nothing to lose, such as expired entries. Any work may ask for that.
     fn evict_expendable(&self) {}
 
-    /// What a pass over the largest cache may allocate. Such a pass is a single step, so the budget keeps this free.
+    /// What a pass over the largest part of it may allocate. Such a pass is a single step, so the budget keeps this free.
     fn pass_bytes(&self) -> usize {
         0
     }
 
-    /// Adapts the caches to new limits.
+    /// Adapts it to new limits.
     fn handle_limits(&self, _limits: Option<Limits>) {}
 }
 
-/// A process without caches.
-impl Caches for () {
+/// A process without reclaimable memory.
+impl Reclaimable for () {
     fn evictable_bytes(&self, _wanted: u64) -> u64 {
         0
     }
@@ -148,7 +148,7 @@ pub struct Budget {
     held_beyond_count: AtomicI64,
     /// Whether the last large step has waited in vain. Further ones don't wait until the measurement has fallen.
     has_waited_in_vain: AtomicBool,
-    caches: Box<dyn Caches>,
+    reclaimable: Box<dyn Reclaimable>,
     stalls: Stalls,
     shedding: Shedding,
     shortage: Shortage,
@@ -157,7 +157,7 @@ pub struct Budget {
 struct Measuring {
     gauge: Gauge,
     heap: Heap,
-    /// See [`Caches::pass_bytes`].
+    /// See [`Reclaimable::pass_bytes`].
     pass_memory: CountedBytes,
 }
 
@@ -170,7 +170,7 @@ impl Default for Budget {
 
 impl Budget {
     /// A budget of `limit` bytes for what `counter` counts. It measures nothing.
-    pub fn fixed(counter: ByteCounter, limit: u64, caches: impl Caches + 'static) -> Self {
+    pub fn fixed(counter: ByteCounter, limit: u64, reclaimable: impl Reclaimable + 'static) -> Self {
         Self {
             counter,
             socket_buffers: ByteCounter::default(),
@@ -181,7 +181,7 @@ impl Budget {
             uncounted: AtomicU64::new(0),
             held_beyond_count: AtomicI64::new(-TOLERATED_OVERDRAFT.cast_signed()),
             has_waited_in_vain: AtomicBool::new(false),
-            caches: Box::new(caches),
+            reclaimable: Box::new(reclaimable),
             stalls: Stalls::default(),
             shedding: Shedding::default(),
             shortage: Shortage::default(),
@@ -195,12 +195,12 @@ impl Budget {
         counter: ByteCounter,
         max_limit: Option<u64>,
         allocator: Allocator,
-        caches: impl Caches + 'static,
+        reclaimable: impl Reclaimable + 'static,
     ) -> Self {
         let now = Instant::now();
         let gauge = Gauge::new(max_limit, allocator, now);
         let measuring = Measuring { gauge, heap: Heap::new(allocator, now), pass_memory: counter.count(0) };
-        let budget = Self { measuring: Some(Mutex::new(measuring)), ..Self::fixed(counter, NO_LIMIT, caches) };
+        let budget = Self { measuring: Some(Mutex::new(measuring)), ..Self::fixed(counter, NO_LIMIT, reclaimable) };
         budget.refresh();
         budget
     }
@@ -240,7 +240,7 @@ impl Budget {
 
     /// Asks the allocator, and updates [`Self::held`].
     fn read_heap(&self, measuring: &mut Measuring, limit: u64, now: Instant) {
-        let pass_bytes = self.caches.pass_bytes();
+        let pass_bytes = self.reclaimable.pass_bytes();
         measuring.pass_memory.set(pass_bytes);
         if let Some(allocated) = measuring.heap.read() {
             let heap = allocated.saturating_sub(self.untouched.total());
@@ -274,7 +274,7 @@ impl Budget {
         let limits = process_limit.map(|process| Limits { process, budget: budget_in(process) });
         self.process_limit.store(process_limit.unwrap_or(NO_LIMIT), Ordering::Relaxed);
         self.limit.store(limits.map_or(NO_LIMIT, |limits| limits.budget), Ordering::Relaxed);
-        self.caches.handle_limits(limits);
+        self.reclaimable.handle_limits(limits);
         match limits {
             Some(Limits { process, budget }) => {
                 print_line(format_args!(
@@ -344,28 +344,28 @@ impl Budget {
     pub fn could_fit(&self, priority: Priority, bytes: usize) -> bool {
         self.refresh();
         let missing = self.shortfall(priority, bytes);
-        missing == 0 || self.caches.evictable_bytes(missing) >= missing
+        missing == 0 || self.reclaimable.evictable_bytes(missing) >= missing
     }
 
-    /// Whether `bytes` more fit beside the caches. It frees only what is expendable.
+    /// Whether `bytes` more fit beside the reclaimable memory. It frees only what is expendable.
     #[must_use]
     pub fn fits(&self, priority: Priority, bytes: usize) -> bool {
         self.refresh();
         if self.shortfall(priority, bytes) > 0 {
-            self.caches.evict_expendable();
+            self.reclaimable.evict_expendable();
         }
         self.shortfall(priority, bytes) == 0
     }
 
-    /// Whether `bytes` more fit. It evicts caches if that makes them fit, and otherwise leaves them alone.
+    /// Whether `bytes` more fit. It evicts reclaimable memory only if that makes them fit.
     #[must_use]
     pub fn evict_to_fit(&self, priority: Priority, bytes: usize) -> bool {
         if self.fits(priority, bytes) {
             return true;
         }
         let missing = self.shortfall(priority, bytes);
-        if self.caches.evictable_bytes(missing) >= missing {
-            self.caches.evict(missing);
+        if self.reclaimable.evictable_bytes(missing) >= missing {
+            self.reclaimable.evict(missing);
         }
         self.shortfall(priority, bytes) == 0
     }
@@ -416,7 +416,7 @@ impl Budget {
         self.stalls.begin()
     }
 
-    /// Gets back within the limit. It evicts caches, and then the connections that have stalled for longest.
+    /// Gets back within the limit. It evicts reclaimable memory, and then the connections that have stalled for longest.
     pub(crate) fn evict_excess(&self) {
         // The heartbeats of an idle process cause no measurement.
         if self.stalls.len() > 0 {
@@ -425,9 +425,9 @@ impl Budget {
         if self.excess() == 0 {
             return;
         }
-        self.caches.evict_expendable();
+        self.reclaimable.evict_expendable();
         if let excess @ 1.. = self.excess() {
-            self.caches.evict(excess);
+            self.reclaimable.evict(excess);
         }
         self.count_disconnects(self.stalls.evict(self.excess().div_ceil(STALL_BYTES)));
     }

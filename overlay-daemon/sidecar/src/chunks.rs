@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::outbox::Outbox;
+use super::unwritten::UnwrittenBytes;
 
 /// A larger part is not copied for each of its subscribers.
 const MAX_COPIED_BYTES: usize = 16 * 1_024;
@@ -61,10 +61,10 @@ impl Chunks {
     }
 
     /// Like [`Self::finish`], and counts the chunks until the last one is written.
-    pub(super) fn finish_in(mut self, outbox: &Outbox) -> Vec<Bytes> {
+    pub(super) fn finish_in(mut self, unwritten: &UnwrittenBytes) -> Vec<Bytes> {
         self.close();
         if let Some(last) = self.complete.last_mut() {
-            *last = outbox.hold(std::mem::take(last), self.own_bytes);
+            *last = unwritten.hold(std::mem::take(last), self.own_bytes);
         }
         self.complete
     }

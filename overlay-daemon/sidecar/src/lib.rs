@@ -38,7 +38,7 @@ use tokio_util::sync::CancellationToken;
 mod problem;
 mod memory;
 mod receive_buffers;
-mod outbox;
+mod unwritten;
 mod authorization;
 mod pod_token;
 mod bodies;
@@ -57,7 +57,7 @@ mod subscribe;
 mod object_turns;
 mod objects;
 mod values;
-mod caches;
+mod reclaimable;
 mod session_health;
 mod session;
 mod credentials;
@@ -70,14 +70,14 @@ mod cap_log;
 #[cfg(test)]
 mod steps;
 
-use caches::Caches;
 pub use credentials::CredentialFiles;
 pub use event::OctetStream;
-use feed::{Feeds, OpenFeeds};
+use feed::{FeedRegistry, OpenFeeds};
 use idempotency::Idempotency;
 use metrics::Metrics;
 use pod_token::PodToken;
 use readiness::Readiness;
+use reclaimable::ReclaimableMemory;
 use subscriptions::Subscriptions;
 
 /// How long requests that have begun go on after SIGTERM. Supervisors allow 5 s or more for the whole stop.
@@ -135,7 +135,7 @@ struct Sidecar {
     content_cache: Arc<values::ContentCache>,
     pages: values::Pages,
     idempotency: Arc<Idempotency>,
-    feeds: Arc<Feeds>,
+    feeds: Arc<FeedRegistry>,
     subscriptions: Subscriptions,
     pod_token: Arc<PodToken>,
     object_turns: Arc<object_turns::Turns>,
@@ -177,10 +177,15 @@ pub async fn run(options: Options, client: Client) -> anyhow::Result<()> {
     let content_cache = Arc::new(values::ContentCache::new(&counter));
     let idempotency = Arc::new(Idempotency::new(max_idempotency_keys, &counter));
     let open_feeds = Arc::new(OpenFeeds::default());
-    let caches =
-        Caches::new(&counter, &client, Arc::clone(&content_cache), Arc::clone(&idempotency), Arc::clone(&open_feeds));
-    let budget = Arc::new(Budget::of_process(counter, memory_limit.map(NonZeroU64::get), allocator, caches));
-    caches::count_values(&client.values(), &budget);
+    let reclaimable = ReclaimableMemory::new(
+        &counter,
+        &client,
+        Arc::clone(&content_cache),
+        Arc::clone(&idempotency),
+        Arc::clone(&open_feeds),
+    );
+    let budget = Arc::new(Budget::of_process(counter, memory_limit.map(NonZeroU64::get), allocator, reclaimable));
+    reclaimable::count_values(&client.values(), &budget);
     let pod_token = PodToken::new(pod_token);
     let sidecar = Arc::new(Sidecar {
         client: client.clone(),
@@ -191,7 +196,7 @@ pub async fn run(options: Options, client: Client) -> anyhow::Result<()> {
         content_cache,
         pages: values::Pages::default(),
         idempotency,
-        feeds: Arc::new(Feeds::new(
+        feeds: Arc::new(FeedRegistry::new(
             client.clone(),
             Arc::clone(&pod_token),
             octet_stream,

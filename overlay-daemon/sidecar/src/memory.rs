@@ -5,12 +5,12 @@
 //! | connections, with what the kernel holds for their responses | the HTTP server |
 //! | requests that have no answer yet, with what the kernel holds of their bodies | [`Requests`] |
 //! | bodies that have been read | `bodies`, `values::bulk` |
-//! | parts of responses that wait to be written | `outbox` |
+//! | parts of responses that wait to be written | `unwritten` |
 //! | subscriptions and their flows, watches, long polls | `subscriptions`, `feed::reader` |
 //! | feeds, their messages and their flows | `feed::upstream`, `feed::session_memory` |
 //! | copies of values, contents of large values, lists | the client, `values::content_cache`, `values::pages` |
 //! | transfers of objects, sessions of `GET /session` | `object_turns`, `session` |
-//! | idle sessions with daemons | the client, `caches` |
+//! | idle sessions with daemons | the client, `reclaimable` |
 //! | idempotency keys | `idempotency` |
 //! | whatever these miss | the budget, which asks the allocator and the kernel |
 //!
@@ -61,12 +61,12 @@ const LARGE_REQUEST_BYTES: usize = 2 << 20;
 /// What the receive buffer and the server hold of a body that waits.
 const WAITING_BODY_BYTES: usize = RECEIVE_BUFFER_BYTES + SMALL_BODY_BYTES;
 
-/// Counts the memory of new work, for which it may evict caches, or refuses it with 503.
+/// Counts the memory of new work, for which it may evict reclaimable memory, or refuses it with 503.
 pub(super) fn evict_and_admit(budget: &Budget, priority: Priority, bytes: usize) -> Result<CountedBytes, Problem> {
     budget.evict_and_admit(priority, bytes).ok_or_else(|| no_room(budget, bytes))
 }
 
-/// Refuses new work with 503 unless it fits beside the caches.
+/// Refuses new work with 503 unless it fits beside the reclaimable memory.
 ///
 /// This is for the steps of a request. Requests pile up as soon as the mesh falls silent, which is seconds before the sidecar
 /// knows of an outage. They must not evict the copies on which reads are about to depend.

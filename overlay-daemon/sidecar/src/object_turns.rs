@@ -16,8 +16,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::memory::{self, SESSION_BYTES};
-use super::outbox::Outbox;
 use super::problem::Problem;
+use super::unwritten::UnwrittenBytes;
 
 /// How many requests have their turn at the same time.
 pub(super) const MAX_TURNS: usize = 16;
@@ -147,19 +147,20 @@ impl Turns {
         let mut downloads = lock(&self.downloads);
         downloads.retain(|slot| slot.strong_count() > 0);
         downloads.push(Arc::downgrade(&slot));
-        let state = (Arc::clone(self), slot, Outbox::new(&self.budget, &own_memory));
-        let parts = stream::try_unfold(state, async |(turns, slot, outbox): (Arc<Self>, Arc<Slot>, Outbox)| {
-            outbox.ready().await;
-            let Some(mut download) = lock(&slot).take() else { return Ok(None) };
-            if download.turn.is_none() {
-                download.turn = turns.resume(download.reader.info().size, outbox.own_memory()).await;
-            }
-            let bytes = download.reader.next_bytes().await?;
-            *lock(&slot) = Some(Download { read_at: Instant::now(), ..download });
-            let Some(bytes) = bytes else { return Ok(None) };
-            let length = bytes.len();
-            Ok::<_, ObjectError>(Some((outbox.hold(bytes, length), (turns, slot, outbox))))
-        });
+        let state = (Arc::clone(self), slot, UnwrittenBytes::new(&self.budget, &own_memory));
+        let parts =
+            stream::try_unfold(state, async |(turns, slot, unwritten): (Arc<Self>, Arc<Slot>, UnwrittenBytes)| {
+                unwritten.ready().await;
+                let Some(mut download) = lock(&slot).take() else { return Ok(None) };
+                if download.turn.is_none() {
+                    download.turn = turns.resume(download.reader.info().size, unwritten.own_memory()).await;
+                }
+                let bytes = download.reader.next_bytes().await?;
+                *lock(&slot) = Some(Download { read_at: Instant::now(), ..download });
+                let Some(bytes) = bytes else { return Ok(None) };
+                let length = bytes.len();
+                Ok::<_, ObjectError>(Some((unwritten.hold(bytes, length), (turns, slot, unwritten))))
+            });
         self.budget.sheddable_body(&own_memory, parts)
     }
 }

@@ -17,7 +17,7 @@ use super::values::{ContentCache, max_watched_bytes};
 ///
 /// Idle sessions make way for any work, since a handshake replaces them. One stays, so that a full sidecar does not need a
 /// handshake for each write.
-pub(super) struct Caches {
+pub(super) struct ReclaimableMemory {
     counter: ByteCounter,
     client: Client,
     values: Values,
@@ -26,7 +26,7 @@ pub(super) struct Caches {
     feeds: Arc<OpenFeeds>,
 }
 
-impl Caches {
+impl ReclaimableMemory {
     pub(super) fn new(
         counter: &ByteCounter,
         client: &Client,
@@ -41,7 +41,7 @@ impl Caches {
 
 /// Counts the copied values in the budget.
 pub(super) fn count_values(values: &Values, budget: &Arc<Budget>) {
-    // The budget's caches hold the values, so a strong reference would be a cycle.
+    // The budget holds the values, so a strong reference would be a cycle.
     let weak = Arc::downgrade(budget);
     let excess = move || weak.upgrade().map_or(0, |budget| budget.excess().saturating_sub(TOLERATED_OVERDRAFT));
     let weak = Arc::downgrade(budget);
@@ -49,7 +49,7 @@ pub(super) fn count_values(values: &Values, budget: &Arc<Budget>) {
     values.count_in(budget.counter(), excess, lacks_room);
 }
 
-impl budget::Caches for Caches {
+impl budget::Reclaimable for ReclaimableMemory {
     fn evictable_bytes(&self, wanted: u64) -> u64 {
         if !self.values.can_reload() {
             return 0;

@@ -21,11 +21,11 @@ use super::framing::Framing;
 use super::heartbeat::{Heartbeat, Waited};
 use super::memory;
 use super::metrics::OpenSubscription;
-use super::outbox::Outbox;
 use super::parameters::Parameters;
 use super::problem::Problem;
 use super::readiness::Member;
 use super::subscriptions::Permit;
+use super::unwritten::UnwrittenBytes;
 use super::warning;
 
 /// JSON takes at most so many bytes for one byte of text.
@@ -75,7 +75,7 @@ pub(super) async fn subscribe(
     let heartbeat = Heartbeat::new(heartbeat, sidecar.subscriptions.stopping.clone());
     let metrics = OpenSubscription::new(Arc::clone(&sidecar.metrics));
     let readiness = Member::new(Arc::clone(&sidecar.readiness), doubt);
-    let outbox = Outbox::new(&sidecar.budget, &own_memory);
+    let unwritten = UnwrittenBytes::new(&sidecar.budget, &own_memory);
     let flows_memory = own_memory.count(0);
     let events = Box::new(Events {
         metrics,
@@ -84,7 +84,7 @@ pub(super) async fn subscribe(
         flows_memory,
         framing,
         heartbeat,
-        outbox,
+        unwritten,
         stage: Stage::Open,
         permit,
     });
@@ -110,7 +110,7 @@ struct Events {
     flows_memory: CountedBytes,
     framing: Framing,
     heartbeat: Heartbeat,
-    outbox: Outbox,
+    unwritten: UnwrittenBytes,
     stage: Stage,
     metrics: OpenSubscription,
     readiness: Member,
@@ -130,21 +130,21 @@ impl Events {
                 return Some((Err(io::ErrorKind::ConnectionAborted.into()), self));
             }
         }
-        self.outbox.ready().await;
+        self.unwritten.ready().await;
         if self.framing.is_within_message() {
             let mut chunks = Chunks::default();
-            self.framing.resume(self.outbox.part_bytes() / MAX_ESCAPE_BYTES, &self.reader.position(), &mut chunks);
-            return Some((Ok(chunks.finish_in(&self.outbox)), self));
+            self.framing.resume(self.unwritten.part_bytes() / MAX_ESCAPE_BYTES, &self.reader.position(), &mut chunks);
+            return Some((Ok(chunks.finish_in(&self.unwritten)), self));
         }
         let next = self.heartbeat.wait(self.reader.next()).await;
-        let mut chunks = Chunks::within(self.outbox.part_bytes());
+        let mut chunks = Chunks::within(self.unwritten.part_bytes());
         self.write(next, &mut chunks);
         while self.may_batch() && !chunks.is_full() {
             let Some(next) = self.reader.next().now_or_never() else { break };
             self.write(Waited::Ready(next), &mut chunks);
         }
         self.flows_memory.set(self.reader.flow_bytes());
-        Some((Ok(chunks.finish_in(&self.outbox)), self))
+        Some((Ok(chunks.finish_in(&self.unwritten)), self))
     }
 
     fn may_batch(&self) -> bool {

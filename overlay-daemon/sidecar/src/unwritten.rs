@@ -19,14 +19,14 @@ const SMALL_PART_BYTES: usize = 1 << 10;
 
 /// The parts of one response that wait to be written.
 #[derive(Debug)]
-pub(super) struct Outbox {
+pub(super) struct UnwrittenBytes {
     budget: Arc<Budget>,
     own_memory: ByteCounter,
     /// Each part holds a permit.
     parts: Arc<Semaphore>,
 }
 
-impl Outbox {
+impl UnwrittenBytes {
     /// `own_memory` counts all that its response takes.
     pub(super) fn new(budget: &Arc<Budget>, own_memory: &ByteCounter) -> Self {
         let parts = Arc::new(Semaphore::new(MAX_PARTS as usize));
@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn a_part_counts_until_its_last_byte_is_written() {
         let budget = Arc::new(Budget::default());
-        let mut part = Outbox::new(&budget, &budget.counter().child()).push(vec![0; 1_000]);
+        let mut part = UnwrittenBytes::new(&budget, &budget.counter().child()).push(vec![0; 1_000]);
         let rest = part.split_off(999);
         drop(part);
         assert_eq!(budget.counter().total(), 1_000);

@@ -1,9 +1,9 @@
 //! `overlay-daemon run`: starts all tasks of a daemon, runs them until a signal, and drains.
 //!
 //! ```text
-//! Prepared::new   read the configuration, and confine the process before any thread starts
-//! start           bind the listeners, connect the tasks with channels, and start them
-//! RunningDaemon::run     wait for SIGTERM or SIGINT, and drain
+//! Prepared::new        read the configuration, and confine the process before any thread starts
+//! start                bind the listeners, connect the tasks with channels, and start them
+//! RunningDaemon::run   wait for SIGTERM or SIGINT, and drain
 //! ```
 
 use std::process::ExitCode;

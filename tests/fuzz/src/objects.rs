@@ -68,7 +68,7 @@ static HONEST: LazyLock<Option<(Description, Vec<ObjectRecord>)>> = LazyLock::ne
     records.extend([
         ObjectRecord::Keep(Description { lease: Some(lease), ..description.clone() }),
         ObjectRecord::Lease(name, lease),
-        ObjectRecord::RollCall(census(1), vec![name]),
+        ObjectRecord::BulkCensus(census(1), vec![name]),
         ObjectRecord::Present(census(1), Counted::All, vec![name]),
     ]);
     Some((description, records))

@@ -13,9 +13,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::flights::Start;
-use super::follower::Follower;
 use super::loader::{Load, LoadMany, LoaderId, Misspelling};
 use super::locked_store::{LockedStore, Progress, Read, Ready};
+use super::receiver::InvalidationReceiver;
 use super::sender::Sender;
 use super::store::{CacheStats, Config, HEARTBEAT_MS, NO_RELAY};
 use crate::cache_registry::{Invalidation, Member};
@@ -52,8 +52,8 @@ struct Inner<V, E> {
     has_warned_of_spelling: AtomicBool,
     sender: Arc<Sender>,
     /// None if the cache is closed, or its client is in memory.
-    follower: Mutex<Option<JoinSet<()>>>,
-    follower_failure: watch::Sender<Option<String>>,
+    receiver: Mutex<Option<JoinSet<()>>>,
+    receiver_failure: watch::Sender<Option<String>>,
 }
 
 impl<V: Clone + Send + Sync + 'static, E: 'static> Cache<V, E> {
@@ -73,14 +73,14 @@ impl<V: Clone + Send + Sync + 'static, E: 'static> Cache<V, E> {
             loader_id: LoaderId::new(),
             has_warned_of_spelling: AtomicBool::new(false),
             sender: Arc::new(Sender::new(client.clone(), topic.clone())),
-            follower: Mutex::new((!is_in_memory).then(JoinSet::new)),
-            follower_failure: watch::Sender::default(),
+            receiver: Mutex::new((!is_in_memory).then(JoinSet::new)),
+            receiver_failure: watch::Sender::default(),
             client,
             topic,
         }));
         let member: Arc<dyn Member> = cache.0.clone();
         cache.0.client.caches().add(&member);
-        cache.ensure_follower();
+        cache.ensure_receiver();
         cache
     }
 
@@ -127,7 +127,7 @@ impl<V: Clone + Send + Sync + 'static, E: 'static> Cache<V, E> {
         }
         // The first round loads without a wait. Otherwise two callers with the same keys could wait for each other.
         while !reads.is_empty() {
-            self.ensure_follower();
+            self.ensure_receiver();
             let steps = self.0.store.wait_for_any(&reads).await;
             let mut own = Vec::new();
             for (read, step) in std::mem::take(&mut reads).into_iter().zip(steps) {
@@ -173,7 +173,7 @@ impl<V: Clone + Send + Sync + 'static, E: 'static> Cache<V, E> {
     /// Why the cache is not current: a word of [`Doubt::reason`](crate::Doubt::reason), or `no_relay`. None if it is.
     #[must_use]
     pub fn reason(&self) -> Option<&'static str> {
-        self.ensure_follower();
+        self.ensure_receiver();
         self.0.store.with(|store, time| store.reason(time.now))
     }
 
@@ -191,7 +191,7 @@ impl<V: Clone + Send + Sync + 'static, E: 'static> Cache<V, E> {
             format!("no relay has sent a heartbeat on {} in the last {} s", self.0.topic, HEARTBEAT_MS / 1_000)
         } else if self.0.client.caches().is_in_memory() {
             "the test has called set_current(false)".to_owned()
-        } else if let Some(refusal) = self.0.follower_failure.borrow().clone() {
+        } else if let Some(refusal) = self.0.receiver_failure.borrow().clone() {
             refusal
         } else if let Some(attempt) = self.0.client.attempts().last_failure() {
             format!("{}: {}", NotCurrent::new(reason).detail, attempt.reason)
@@ -215,7 +215,7 @@ impl<V: Clone + Send + Sync + 'static, E: 'static> Cache<V, E> {
     }
 
     async fn read(&self, read: Read<'_, V>) -> Result<Arc<V>, E> {
-        self.ensure_follower();
+        self.ensure_receiver();
         let start = match self.0.store.wait_for(&read).await {
             Ready::Share(value) => return Ok(value),
             Ready::Load(start) => start,
@@ -270,20 +270,20 @@ impl<V: Clone + Send + Sync + 'static, E: 'static> Cache<V, E> {
 
     /// Starts the subscription's task unless it runs. The cache may have been built outside a runtime, or in one that has
     /// ended.
-    fn ensure_follower(&self) {
-        let mut tasks = self.0.follower();
+    fn ensure_receiver(&self) {
+        let mut tasks = self.0.receiver();
         let Some(tasks) = tasks.as_mut() else { return };
         tasks.try_join_next();
         if tasks.is_empty()
             && let Ok(runtime) = Handle::try_current()
         {
-            let follower = Follower {
+            let receiver = InvalidationReceiver {
                 client: self.0.client.clone(),
                 topic: self.0.topic.clone(),
                 store: Arc::clone(&self.0.store),
-                failure: self.0.follower_failure.clone(),
+                failure: self.0.receiver_failure.clone(),
             };
-            tasks.spawn_on(async move { after_panics(|| follower.run()).await }, &runtime);
+            tasks.spawn_on(async move { after_panics(|| receiver.run()).await }, &runtime);
         }
     }
 
@@ -294,8 +294,8 @@ impl<V: Clone + Send + Sync + 'static, E: 'static> Cache<V, E> {
 }
 
 impl<V, E> Inner<V, E> {
-    fn follower(&self) -> MutexGuard<'_, Option<JoinSet<()>>> {
-        self.follower.lock().unwrap_or_else(PoisonError::into_inner)
+    fn receiver(&self) -> MutexGuard<'_, Option<JoinSet<()>>> {
+        self.receiver.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -314,7 +314,7 @@ impl<V: Send + Sync, E> Member for Inner<V, E> {
 
     fn close(&self) {
         self.store.update(|store, _| store.close());
-        self.follower().take();
+        self.receiver().take();
     }
 }
 

@@ -9,7 +9,7 @@
 //! | --- | --- |
 //! | `message`, `flights`, `store`, `outbox`, `outage` | the decisions, without sockets, clocks or tasks |
 //! | `locked_store` | gives the store its clock, and lets callers wait for it |
-//! | `follower`, `sender` | the tasks that receive and send invalidations |
+//! | `receiver`, `sender` | the tasks that receive and send invalidations |
 //! | `loader`, `handle`, `builder` | what applications hold |
 
 mod message;
@@ -19,7 +19,7 @@ mod outbox;
 mod outage;
 
 mod locked_store;
-mod follower;
+mod receiver;
 mod sender;
 
 mod loader;

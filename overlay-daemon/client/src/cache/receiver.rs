@@ -20,7 +20,7 @@ use crate::subscribe::subscription::{Event, State, Update};
 
 const CHECK_OUTAGE_EVERY: Duration = Duration::from_secs(1);
 
-pub(super) struct Follower<V> {
+pub(super) struct InvalidationReceiver<V> {
     pub(super) client: Client,
     pub(super) topic: Topic,
     pub(super) store: Arc<LockedStore<V>>,
@@ -28,7 +28,7 @@ pub(super) struct Follower<V> {
     pub(super) failure: watch::Sender<Option<String>>,
 }
 
-impl<V> Follower<V> {
+impl<V> InvalidationReceiver<V> {
     pub(super) async fn run(&self) {
         tokio::join!(self.stay_subscribed(), self.log_outages());
     }
@@ -54,7 +54,7 @@ impl<V> Follower<V> {
     async fn stay_subscribed(&self) {
         let mut backoff = backoff();
         loop {
-            if let Err(error) = self.follow().await {
+            if let Err(error) = self.receive().await {
                 let failure = Some(error.to_string());
                 if self.failure.send_replace(failure.clone()) != failure {
                     tracing::warn!("the cache of {} has no subscription, and tries again: {error}", self.topic);
@@ -64,7 +64,7 @@ impl<V> Follower<V> {
         }
     }
 
-    async fn follow(&self) -> Result<(), SubscribeError> {
+    async fn receive(&self) -> Result<(), SubscribeError> {
         // A new subscription has none of the earlier messages.
         self.store.with(|store, _| {
             store.set_currency(Currency::DISCONNECTED);

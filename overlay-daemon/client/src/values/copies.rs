@@ -1,6 +1,6 @@
 //! Keeps the copies of a client's tokens alive between reads, and counts the reads.
 //!
-//! A feed ends with its last owner, and a read owns it only for a moment. So the client owns each copy too, until the copy
+//! A mirror ends with its last owner, and a read owns it only for a moment. So the client owns each copy too, until the copy
 //! has evicted all its keys or its token is refused.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::cache::Feed;
 use super::error::ValueError;
-use super::feed::{FeedSpec, FeedStatus};
+use super::mirror_spec::{MirrorSpec, MirrorStatus};
+use super::views::MirrorHandle;
 
 /// How many tokens can have a copy. Reads with further tokens go to a daemon.
 const MAX_COPIES: usize = 32;
@@ -35,26 +35,26 @@ pub struct CopyStats {
 
 /// The copy of one token.
 struct Slot {
-    spec: FeedSpec,
+    spec: MirrorSpec,
     state: SlotState,
 }
 
 enum SlotState {
-    Running(Arc<Feed>),
+    Running(Arc<MirrorHandle>),
     /// A daemon has refused the token, which was noticed at this time.
     Refused(Instant),
     Free,
 }
 
 impl Slot {
-    /// Lets go of a feed that has ended, and of a refusal that is old enough.
+    /// Lets go of a mirror that has ended, and of a refusal that is old enough.
     fn refresh(&mut self) {
         match &self.state {
-            SlotState::Running(feed) => {
-                let status = feed.signals.status.borrow().clone();
+            SlotState::Running(mirror) => {
+                let status = mirror.signals.status.borrow().clone();
                 match status {
-                    FeedStatus::Ended(ValueError::Rejected(_)) => self.state = SlotState::Refused(Instant::now()),
-                    FeedStatus::Ended(_) => self.state = SlotState::Free,
+                    MirrorStatus::Ended(ValueError::Rejected(_)) => self.state = SlotState::Refused(Instant::now()),
+                    MirrorStatus::Ended(_) => self.state = SlotState::Free,
                     _ => {}
                 }
             }
@@ -66,7 +66,7 @@ impl Slot {
 
 /// The copies of one client.
 ///
-/// The `Cache` can't own them. Each feed holds an `Arc` of the cache, so that would be a reference cycle.
+/// The `ValueViews` can't own them. Each mirror holds an `Arc` of them, so that would be a reference cycle.
 #[derive(Default)]
 pub(crate) struct Copies {
     slots: Mutex<Vec<Slot>>,
@@ -76,17 +76,17 @@ pub(crate) struct Copies {
 
 impl Copies {
     /// Whether a read may start the copy with this spec.
-    pub(super) fn may_start(&self, spec: &FeedSpec) -> bool {
+    pub(super) fn may_start(&self, spec: &MirrorSpec) -> bool {
         let slots = self.lock_and_prune();
         slots.len() < MAX_COPIES && slots.iter().all(|slot| slot.spec != *spec)
     }
 
-    /// Keeps `feed` alive as the copy with this spec, unless there are too many.
-    pub(super) fn keep(&self, spec: FeedSpec, feed: &Arc<Feed>) {
+    /// Keeps `mirror` alive as the copy with this spec, unless there are too many.
+    pub(super) fn keep(&self, spec: MirrorSpec, mirror: &Arc<MirrorHandle>) {
         let mut slots = self.lock_and_prune();
         slots.retain(|slot| slot.spec != spec);
         if slots.len() < MAX_COPIES {
-            slots.push(Slot { spec, state: SlotState::Running(Arc::clone(feed)) });
+            slots.push(Slot { spec, state: SlotState::Running(Arc::clone(mirror)) });
         }
     }
 

@@ -1,6 +1,6 @@
 //! The frames of each kind of request: a read, the request for a version, and a write.
 //!
-//! An [`Exchange`] describes one attempt at one daemon, and `request` repeats it. The core encodes the frames and
+//! An [`Exchange`] describes one attempt at one daemon, and `request` repeats it. `overlay-protocol` encodes the frames and
 //! interprets the answers.
 
 use std::time::Duration;
@@ -55,7 +55,7 @@ impl Values {
     }
 
     pub(super) fn with_view<T>(&self, work: impl FnOnce(&mut View, Time) -> T) -> T {
-        self.cache.with_view(self.tenant, work)
+        self.views.with_view(self.tenant, work)
     }
 
     async fn open_stream<'a>(
@@ -163,7 +163,7 @@ enum WriteFailure {
     Rejected(SessionError),
     /// The session has failed, or no peer has confirmed the write. The daemon may have stored it.
     Inconclusive(SessionError),
-    /// The core says that the write can't go on.
+    /// The write's state machine says that it can't go on.
     Final(WriteError),
 }
 

@@ -8,11 +8,11 @@ use overlay_protocol::identity::TenantId;
 use overlay_shared_state::ByteCounter;
 use overlay_transport::credentials::ClientKeyReader;
 
-use super::cache::Cache;
 use super::copies::{Copies, CopyStats};
 use super::error::ValueError;
 use super::shared_memory::SharedMemory;
 use super::token_snapshot::TokenSnapshot;
+use super::views::ValueViews;
 use crate::connection::endpoint::Connector;
 use crate::timeouts;
 use crate::token::Token;
@@ -45,7 +45,7 @@ const DEFAULT_MAX_WATCHED_BYTES: u64 = 4 << 30;
 #[derive(Clone, Debug)]
 pub struct Values {
     pub(super) connector: Arc<Connector>,
-    pub(super) cache: Arc<Cache>,
+    pub(super) views: Arc<ValueViews>,
     pub(super) copies: Arc<Copies>,
     uses_copy: bool,
     pub(super) borrows_sessions: bool,
@@ -60,14 +60,14 @@ pub struct Values {
 impl Values {
     pub(crate) fn new(
         connector: Arc<Connector>,
-        cache: Arc<Cache>,
+        views: Arc<ValueViews>,
         copies: Arc<Copies>,
         token: Token,
         tenant: TenantId,
     ) -> Self {
         Self {
             connector,
-            cache,
+            views,
             copies,
             uses_copy: false,
             borrows_sessions: false,
@@ -137,52 +137,52 @@ impl Values {
         excess: impl Fn() -> u64 + Send + 'static,
         lacks_room: impl Fn() -> bool + Send + Sync + 'static,
     ) {
-        self.cache.count_in(SharedMemory::new(counter, excess, Arc::new(lacks_room)));
+        self.views.count_in(SharedMemory::new(counter, excess, Arc::new(lacks_room)));
     }
 
     /// What one pass over the largest copy may allocate. This is for the sidecar, and any version may change it.
     #[doc(hidden)]
     #[must_use]
     pub fn pass_bytes(&self) -> u64 {
-        self.cache.with_view(self.tenant, |view, _| view.pass_bytes())
+        self.views.with_view(self.tenant, |view, _| view.pass_bytes())
     }
 
     /// Wakes the watches that are no longer current. This is for the sidecar, and any version may change it.
     #[doc(hidden)]
     pub fn check_deadlines(&self) {
-        self.cache.with_view(self.tenant, View::handle_timeout);
+        self.views.with_view(self.tenant, View::handle_timeout);
     }
 
     /// Limits the bytes of all watches, also of open ones. This is for the sidecar, and any version may change it.
     #[doc(hidden)]
     pub fn limit_watches(&self, max_bytes: Option<u64>) {
-        self.cache.limit_watches(max_bytes);
+        self.views.limit_watches(max_bytes);
     }
 
     /// Whether a daemon would send evicted values again. This is for the sidecar, and any version may change it.
     #[doc(hidden)]
     #[must_use]
     pub fn can_reload(&self) -> bool {
-        self.cache.with_view(self.tenant, |view, time| view.can_reload(time.now))
+        self.views.with_view(self.tenant, |view, time| view.can_reload(time.now))
     }
 
     /// How many of the `wanted` bytes [`Self::evict_reads`] could free. Any version may change this.
     #[doc(hidden)]
     #[must_use]
     pub fn evictable_bytes(&self, wanted: u64) -> u64 {
-        self.cache.with_view(self.tenant, |view, _| view.evictable_bytes(wanted))
+        self.views.with_view(self.tenant, |view, _| view.evictable_bytes(wanted))
     }
 
     /// Evicts about `bytes` of the copied values that no watch needs. This is for the sidecar, and any version may change it.
     #[doc(hidden)]
     pub fn evict_reads(&self, bytes: u64) {
-        self.cache.evict_reads(self.tenant, bytes);
+        self.views.evict_reads(self.tenant, bytes);
     }
 
     /// What all clones of this client hold in memory, and how many reads were answered from there.
     #[must_use]
     pub fn copy_stats(&self) -> CopyStats {
-        let size = self.cache.size();
+        let size = self.views.size();
         CopyStats { entries: size.entries, bytes: size.bytes, ..self.copies.read_counts() }
     }
 

@@ -1,11 +1,11 @@
-//! The task that keeps the mirror of a feed current.
+//! The task that keeps a mirror current.
 //!
 //! A mirror outlasts sessions and daemons. This task opens a session, passes its updates to the mirror, and tells the
 //! daemon when the mirror's keys change. If the session fails, the task reconnects after a backoff. If the session works
 //! but the daemon is cut off or doesn't answer, the task looks for another daemon, and moves once it has found one.
 //!
-//! A panic in a session counts as its failure. If the task ends in any other way, the feed ends too: its watches get an
-//! error, and the next read or watch starts a new feed.
+//! A panic in a session counts as its failure. If the task ends in any other way, the mirror ends too: its watches get an
+//! error, and the next read or watch starts a new mirror.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -28,11 +28,11 @@ use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout_at};
 
-use super::cache::Cache;
 use super::error::{MALFORMED, ValueError};
-use super::feed::{FeedId, FeedSignals, FeedStatus};
+use super::mirror_spec::{MirrorKey, MirrorSignals, MirrorStatus};
 use super::shared_session::WriteRelay;
 use super::token_snapshot::{AcceptedToken, TokenSnapshot};
+use super::views::ValueViews;
 use crate::connection::endpoint::Connector;
 use crate::connection::session::{AnySession, StreamId};
 use crate::error::{SessionError, check_status};
@@ -48,23 +48,23 @@ const ROOM_INTERVAL: Duration = Duration::from_millis(1);
 /// How many changes of its keys a copy may send in a second. A daemon allows twice as many.
 const KEY_CHANGES_PER_SECOND: u32 = FRAMES_PER_SECOND / 2;
 
-pub(super) struct FeedTask {
-    pub(super) id: FeedId,
-    pub(super) signals: FeedSignals,
+pub(super) struct MirrorTask {
+    pub(super) id: MirrorKey,
+    pub(super) signals: MirrorSignals,
     pub(super) connector: Arc<Connector>,
-    pub(super) cache: Arc<Cache>,
+    pub(super) views: Arc<ValueViews>,
     pub(super) token: Token,
-    /// Whether the feed is the copy of its token. The keys of any other feed never change.
+    /// Whether the mirror is the copy of its token. The keys of any other mirror never change.
     pub(super) is_copy: bool,
     /// How much memory all mirrors may take together.
     pub(super) max_bytes: u64,
 }
 
-impl Drop for FeedTask {
-    /// This must not take the cache's lock: a runtime that shuts down drops a new task at once, while that is held.
+impl Drop for MirrorTask {
+    /// This must not take the lock of the views: a runtime that shuts down drops a new task at once, while that is held.
     fn drop(&mut self) {
         if !self.signals.has_ended() {
-            self.signals.status.send_replace(FeedStatus::Ended(ValueError::watch_ended()));
+            self.signals.status.send_replace(MirrorStatus::Ended(ValueError::watch_ended()));
         }
     }
 }
@@ -115,10 +115,10 @@ impl Stream {
     }
 }
 
-/// The attempts of a feed to stay connected. Each lasts until its session fails, so none returns a success.
+/// The attempts of a mirror to stay connected. Each lasts until its session fails, so none returns a success.
 struct StayConnected<'a> {
-    task: &'a FeedTask,
-    /// Wakes the timers whenever the feed loses its daemon.
+    task: &'a MirrorTask,
+    /// Wakes the timers whenever the mirror loses its daemon.
     disconnected: &'a Notify,
     backoff: Backoff,
 }
@@ -150,7 +150,7 @@ impl Retryable for StayConnected<'_> {
 
     fn handle_failure(&mut self, error: ValueError) -> Result<Duration, ValueError> {
         let task = self.task;
-        let was_streaming = *task.signals.status.borrow() == FeedStatus::Streaming;
+        let was_streaming = *task.signals.status.borrow() == MirrorStatus::Streaming;
         let is_token_refused = error.has_code(401);
         // A token that worked until now has expired, and its file should have the next one.
         let expects_new_token = is_token_refused && was_streaming && matches!(task.token, Token::File(_));
@@ -158,18 +158,18 @@ impl Retryable for StayConnected<'_> {
         let Some(retry_after) = retry_after else { return Err(error) };
 
         if is_token_refused {
-            task.cache.handle_refused_token(task.id);
+            task.views.handle_refused_token(task.id);
         }
         if was_streaming {
             self.backoff.reset();
         }
-        task.signals.status.send_replace(FeedStatus::Retrying(error));
+        task.signals.status.send_replace(MirrorStatus::Retrying(error));
         Ok(retry_after + self.backoff.next_delay())
     }
 }
 
-impl FeedTask {
-    /// Runs until a daemon refuses the feed for good, or the feed has no keys left.
+impl MirrorTask {
+    /// Runs until a daemon refuses the mirror for good, or the mirror has no keys left.
     pub(super) async fn run(self) {
         let disconnected = Notify::new();
         let stay_connected = StayConnected { task: &self, disconnected: &disconnected, backoff: backoff() };
@@ -178,7 +178,7 @@ impl FeedTask {
             biased;
             result = retry(stay_connected) => {
                 let Err(error) = result;
-                self.cache.end_feed(self.id, error);
+                self.views.end_mirror(self.id, error);
             }
             () = self.run_timers(&disconnected) => {}
         }
@@ -190,7 +190,7 @@ impl FeedTask {
         ValueError::Unavailable(panicked.to_string())
     }
 
-    /// Lets the mirror notice a silent daemon, and evicts unused keys. Returns when the feed has no keys left.
+    /// Lets the mirror notice a silent daemon, and evicts unused keys. Returns when the mirror has no keys left.
     async fn run_timers(&self, disconnected: &Notify) {
         loop {
             let deadline = self.with_mirror(|mirror, time| {
@@ -200,8 +200,8 @@ impl FeedTask {
             });
             let Some(deadline) = deadline else { return };
             // The end of a session can make the mirror's deadline earlier, so it ends the wait too.
-            let _ = timeout_at(self.cache.instant_at(deadline), disconnected.notified()).await;
-            let has_ended = self.cache.evict_idle(self.id);
+            let _ = timeout_at(self.views.instant_at(deadline), disconnected.notified()).await;
+            let has_ended = self.views.evict_idle(self.id);
             if has_ended {
                 return;
             }
@@ -229,7 +229,7 @@ impl FeedTask {
                     }
                 }
                 frame = stream.next_frame() => match frame {
-                    Ok(_) if withdrawal.has_lost_permission(&self.token, self.cache.time().now) => {
+                    Ok(_) if withdrawal.has_lost_permission(&self.token, self.views.time().now) => {
                         return Ok(Leave::Restart);
                     }
                     Ok(Some(frame)) => {
@@ -281,9 +281,9 @@ impl FeedTask {
         let request = request.ok_or_else(ValueError::watch_ended)?;
         session.keep_fresh();
         let id = session.start_encoded(AppProto::VALUES, self.id.tenant, &token.bytes, json(&request))?;
-        let key_change_limit = TokenBucket::new(KEY_CHANGES_PER_SECOND, KEY_CHANGES_PER_SECOND, self.cache.time().now);
+        let key_change_limit = TokenBucket::new(KEY_CHANGES_PER_SECOND, KEY_CHANGES_PER_SECOND, self.views.time().now);
         let writes = WriteRelay::new(&session);
-        self.cache.sessions.share(writes.shared_session());
+        self.views.sessions.share(writes.shared_session());
         Ok(Stream { session, id, token, is_accepted: false, key_change_limit, writes })
     }
 
@@ -293,11 +293,11 @@ impl FeedTask {
     }
 
     async fn handle_update(&self, stream: &mut Stream, payload: &[u8]) -> Result<(), ValueError> {
-        while self.cache.lacks_room() {
+        while self.views.lacks_room() {
             sleep(ROOM_INTERVAL).await;
         }
         let update = Update::decode(payload).ok_or(MALFORMED)?;
-        self.cache.handle_update(self.id, update, self.max_bytes).map_err(ValueError::stale_session)?;
+        self.views.handle_update(self.id, update, self.max_bytes).map_err(ValueError::stale_session)?;
         if !stream.is_accepted {
             stream.is_accepted = true;
             self.handle_accepted(&stream.token);
@@ -312,23 +312,23 @@ impl FeedTask {
         if self.is_copy
             && let Some(claims) = token.claims()
         {
-            self.cache.handle_accepted_token(self.id, AcceptedToken { hash: token.hash, claims });
+            self.views.handle_accepted_token(self.id, AcceptedToken { hash: token.hash, claims });
         }
-        self.signals.status.send_replace(FeedStatus::Streaming);
+        self.signals.status.send_replace(MirrorStatus::Streaming);
     }
 
     /// Tells the mirror if the daemon has answered a ping, which shows that the mirror has every update from before it.
     fn handle_keepalive(&self, stream: &mut Stream) -> Result<(), ValueError> {
         let Some(sent) = stream.session.take_answered_ping() else { return Ok(()) };
         // The question is of no use if the machine has stood still since.
-        let asked_at = self.cache.millis_at(sent).unwrap_or_default();
+        let asked_at = self.views.millis_at(sent).unwrap_or_default();
         let handled = self.with_mirror(|mirror, time| mirror.handle_pong(asked_at, time));
         let handled = handled.ok_or_else(ValueError::watch_ended)?;
         handled.map_err(ValueError::stale_session)
     }
 
     async fn send_key_change(&self, stream: &mut Stream, change: KeyChange) -> Result<(), ValueError> {
-        while !stream.key_change_limit.take(self.cache.time().now) {
+        while !stream.key_change_limit.take(self.views.time().now) {
             sleep(Duration::from_millis(1)).await;
         }
         Ok(stream.session.send(stream.id, Flags::REQ, change.encode())?)
@@ -359,6 +359,6 @@ impl FeedTask {
     }
 
     fn with_mirror<T>(&self, work: impl FnOnce(&mut Mirror, Time) -> T) -> Option<T> {
-        self.cache.with_mirror(self.id, work)
+        self.views.with_mirror(self.id, work)
     }
 }

@@ -1,19 +1,19 @@
 //! Sets, gets and watches values by key.
 //!
-//! The core decides what a client may show its application. This module gives it sessions, timers and tasks, on two paths:
+//! The protocol decides what a client may show its application. This module gives it sessions, timers and tasks, on two paths:
 //!
 //! - A *request* is one read or write. It borrows a session from the client's pool, and is retried at other daemons if need be.
-//! - A *feed* is a task that keeps one of the core's mirrors current, in a session of its own. Watches read from a mirror.
-//!   So do reads and lists, if they use the *copy*: the one feed of their token whose keys follow what is being used.
+//! - A *mirror* is a task that keeps one of the protocol's mirrors current, in a session of its own. Watches read from a mirror.
+//!   So do reads and lists, if they use the *copy*: the one mirror of their token whose keys follow what is being used.
 //!
-//! Both paths pass what they learn to one `Cache`. That is why a client sees its own writes, and never an older version
+//! Both paths pass what they learn to one `ValueViews`. That is why a client sees its own writes, and never an older version
 //! after a newer one, although its sessions may be with different daemons.
 //!
 //! | Files | Job |
 //! | --- | --- |
 //! | `types`, `error`, `set`, `token_snapshot` | what requests take and return |
 //! | `shared_session`, `request_stream`, `sessions` | the sessions for requests |
-//! | `feed`, `shared_memory`, `cache`, `feed_task`, `copies`, `monitor`, `watch` | feeds, and what reads from them |
+//! | `mirror`, `shared_memory`, `cache`, `mirror_task`, `copies`, `monitor`, `watch` | mirrors, and what reads from them |
 //! | `handle` | [`Values`] and its settings |
 //! | `request`, `exchange` | the retries of a request, and what each attempt sends |
 //! | `read`, `contents`, `write`, `lost` | the methods that applications call |
@@ -25,10 +25,10 @@ mod token_snapshot;
 mod shared_session;
 mod request_stream;
 mod sessions;
-mod feed;
+mod mirror_spec;
 mod shared_memory;
-mod cache;
-mod feed_task;
+mod views;
+mod mirror_task;
 mod copies;
 mod monitor;
 mod watch;
@@ -40,12 +40,13 @@ mod contents;
 mod write;
 mod lost;
 
-pub(crate) use cache::Cache;
 pub(crate) use copies::Copies;
 pub use copies::CopyStats;
 pub use error::ValueError;
 pub use handle::Values;
 pub use monitor::WatchMonitor;
+pub(crate) use sessions::RequestSessions;
 pub use set::ValueSet;
 pub use types::{Change, SetOptions, Value, ValueState};
+pub(crate) use views::ValueViews;
 pub use watch::Watch;

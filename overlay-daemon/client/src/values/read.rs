@@ -13,13 +13,13 @@ use overlay_protocol::identity::{Topic, TopicFilter};
 use overlay_protocol::values::{Entry, Unknown};
 use tokio::time::{Instant, timeout};
 
-use super::cache::CopyRoom;
 use super::error::{MALFORMED, ValueError};
-use super::feed::{FeedKind, FeedSpec};
-use super::feed_task::FeedTask;
 use super::handle::Values;
+use super::mirror_spec::{MirrorKind, MirrorSpec};
+use super::mirror_task::MirrorTask;
 use super::token_snapshot::TokenSnapshot;
 use super::types::{Value, ValueState};
+use super::views::CopyRoom;
 use super::watch::Watch;
 
 /// How long the first read of a key waits for the copy to load it, before it asks a daemon itself.
@@ -107,7 +107,7 @@ impl Values {
     /// The token doesn't allow reading these keys.
     pub async fn watch(&self, keys: Vec<TopicFilter>) -> Result<Watch, ValueError> {
         let keys = normalize_keys(keys)?;
-        let spec = self.choose_feed(&keys)?;
+        let spec = self.choose_mirror(&keys)?;
         let mut watch = self.open_watch(spec, keys)?;
         let begun = timeout(self.timeout, watch.wait_until_begun()).await;
         match begun {
@@ -117,12 +117,12 @@ impl Values {
     }
 
     fn get_from_copy(&self, key: &Topic, token: &TokenSnapshot) -> Option<Answer> {
-        self.cache.read_copy(self.tenant, token, |view, mirror, time| view.get(mirror, key, time))
+        self.views.read_copy(self.tenant, token, |view, mirror, time| view.get(mirror, key, time))
     }
 
     fn list_from_copy(&self, keys: &[TopicFilter]) -> Result<Option<Answer>, ValueError> {
         let Some(token) = self.token_for_copy()? else { return Ok(None) };
-        Ok(self.cache.read_copy(self.tenant, &token, |view, mirror, time| view.mirror(mirror)?.list(keys, time)))
+        Ok(self.views.read_copy(self.tenant, &token, |view, mirror, time| view.mirror(mirror)?.list(keys, time)))
     }
 
     async fn get_from_daemon(&self, key: &Topic, began: Instant) -> Result<Answer, ValueError> {
@@ -165,14 +165,14 @@ impl Values {
 
     /// Asks the copy to load `key`, and returns a watch that tells when it has. None if the copy can't take the key.
     fn add_to_copy(&self, key: TopicFilter, token: &TokenSnapshot) -> Option<Watch> {
-        let copy = self.feed_spec(FeedKind::Copy);
-        let has_room = match self.cache.room_for_read(&copy, self.max_watched_bytes) {
+        let copy = self.mirror_spec(MirrorKind::Copy);
+        let has_room = match self.views.room_for_read(&copy, self.max_watched_bytes) {
             CopyRoom::Available => true,
             CopyRoom::Full => false,
             CopyRoom::NoCopy => self.copies.may_start(&copy),
         };
         let keys = vec![key.clone()];
-        if !has_room || !token.may_read(&keys, self.cache.time().unix_ms) {
+        if !has_room || !token.may_read(&keys, self.views.time().unix_ms) {
             return None;
         }
         let watch = self.open_watch(copy, keys).ok()?;
@@ -180,32 +180,32 @@ impl Values {
         Some(watch)
     }
 
-    /// The feed for a watch of `keys`: the copy if that is possible, and otherwise a feed of exactly these keys.
-    fn choose_feed(&self, keys: &[TopicFilter]) -> Result<FeedSpec, ValueError> {
+    /// The mirror for a watch of `keys`: the copy if that is possible, and otherwise a mirror of exactly these keys.
+    fn choose_mirror(&self, keys: &[TopicFilter]) -> Result<MirrorSpec, ValueError> {
         if let Some(token) = self.token_for_copy()?
-            && token.may_read(keys, self.cache.time().unix_ms)
+            && token.may_read(keys, self.views.time().unix_ms)
         {
-            let copy = self.feed_spec(FeedKind::Copy);
-            let is_admitted = self.cache.admit_watch(&copy, &token, keys);
+            let copy = self.mirror_spec(MirrorKind::Copy);
+            let is_admitted = self.views.admit_watch(&copy, &token, keys);
             if is_admitted {
                 return Ok(copy);
             }
         }
-        Ok(self.feed_spec(FeedKind::FixedKeys(keys.to_vec())))
+        Ok(self.mirror_spec(MirrorKind::FixedKeys(keys.to_vec())))
     }
 
-    fn feed_spec(&self, kind: FeedKind) -> FeedSpec {
-        FeedSpec::new(self.tenant, &self.token, kind)
+    fn mirror_spec(&self, kind: MirrorKind) -> MirrorSpec {
+        MirrorSpec::new(self.tenant, &self.token, kind)
     }
 
-    /// Opens a watch at the feed with this spec, and starts that feed if it doesn't run yet.
-    fn open_watch(&self, spec: FeedSpec, keys: Vec<TopicFilter>) -> Result<Watch, ValueError> {
-        let opened = self.cache.open_reader(&spec, keys, |id, signals| {
-            let task = FeedTask {
+    /// Opens a watch at the mirror with this spec, and starts that mirror if it doesn't run yet.
+    fn open_watch(&self, spec: MirrorSpec, keys: Vec<TopicFilter>) -> Result<Watch, ValueError> {
+        let opened = self.views.open_reader(&spec, keys, |id, signals| {
+            let task = MirrorTask {
                 id,
                 signals,
                 connector: Arc::clone(&self.connector),
-                cache: Arc::clone(&self.cache),
+                views: Arc::clone(&self.cache),
                 token: self.token.clone(),
                 is_copy: spec.is_copy(),
                 max_bytes: self.max_watched_bytes,
@@ -213,7 +213,7 @@ impl Values {
             task.run()
         })?;
         if spec.is_copy() {
-            self.copies.keep(spec, &opened.feed);
+            self.copies.keep(spec, &opened.handle);
         }
         Ok(Watch::new(opened, self.max_watched_bytes))
     }

@@ -31,7 +31,7 @@ pub(super) trait Exchange {
 /// Runs `exchange` until it succeeds or fails for good. The timeout of `values` counts from `began`.
 pub(super) async fn send<E: Exchange>(values: &Values, exchange: E, began: Instant) -> Result<E::Answer, ValueError> {
     let deadline = began + values.timeout;
-    let permit = timeout_at(deadline, values.cache.sessions.permits.acquire()).await;
+    let permit = timeout_at(deadline, values.views.sessions.permits.acquire()).await;
     let _permit = permit.map_err(|_| timed_out(values, "earlier requests have not ended"))?;
     let request = RetriedRequest {
         values,
@@ -51,7 +51,7 @@ struct RetriedRequest<'a, E> {
     exchange: E,
     deadline: Instant,
     backoff: Backoff,
-    /// Whether to try the session of a feed. After a failure there, the request needs another daemon.
+    /// Whether to try the session of a mirror. After a failure there, the request needs another daemon.
     may_borrow: bool,
     /// The last attempt took its session from the pool.
     used_idle_session: bool,
@@ -66,7 +66,7 @@ impl<E: Exchange> Retryable for RetriedRequest<'_, E> {
     async fn attempt(&mut self) -> Result<E::Answer, ValueError> {
         let values = self.values;
         let pool = &values.connector.pool;
-        let borrowed = if self.may_borrow { values.cache.sessions.borrow() } else { None };
+        let borrowed = if self.may_borrow { values.views.sessions.borrow() } else { None };
         let idle_session = borrowed.or_else(|| pool.take().map(RequestSession::from));
         self.used_idle_session = matches!(idle_session, Some(RequestSession::Own(_)));
         let mut session = match idle_session {

@@ -1,4 +1,4 @@
-//! The stream of one request, in a session of its own or in that of a feed.
+//! The stream of one request, in a session of its own or in that of a mirror.
 
 use std::time::Duration;
 

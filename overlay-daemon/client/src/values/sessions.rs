@@ -1,4 +1,4 @@
-//! What bounds the requests for values, and the sessions that feeds lend to them. Other sessions come from the client's pool.
+//! What bounds the requests for values, and the sessions that mirrors lend to them. Other sessions come from the client's pool.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -11,7 +11,7 @@ use super::shared_session::SharedSession;
 const MAX_REQUESTS: usize = 16;
 
 pub(super) struct RequestSessions {
-    /// There is at most one for each feed.
+    /// There is at most one for each mirror.
     shared: Mutex<Vec<SharedSession>>,
     /// A request holds one permit through all its attempts.
     pub(super) permits: Semaphore,
@@ -22,12 +22,12 @@ impl RequestSessions {
         Self { shared: Mutex::default(), permits: Semaphore::new(MAX_REQUESTS) }
     }
 
-    /// Offers the session of a feed, until it ends.
+    /// Offers the session of a mirror, until it ends.
     pub(super) fn share(&self, session: SharedSession) {
         self.open_shared_sessions().push(session);
     }
 
-    /// Borrows the session of a feed that no other request uses.
+    /// Borrows the session of a mirror that no other request uses.
     pub(super) fn borrow(&self) -> Option<RequestSession> {
         self.open_shared_sessions().iter().find_map(SharedSession::try_borrow).map(RequestSession::Borrowed)
     }

@@ -26,8 +26,8 @@ impl SharedMemory {
         Self { own: counter.count(0), excess: Box::new(excess), lacks_room }
     }
 
-    pub(super) fn update(&mut self, view_bytes: u64, feeds: usize) {
-        self.own.set(usize::try_from(view_bytes + (SESSION_BYTES * feeds) as u64).unwrap_or(usize::MAX));
+    pub(super) fn update(&mut self, view_bytes: u64, mirrors: usize) {
+        self.own.set(usize::try_from(view_bytes + (SESSION_BYTES * mirrors) as u64).unwrap_or(usize::MAX));
     }
 
     /// To how many bytes the mirrors must shrink after they have grown from `before` to `after`. None if they fit.

@@ -1,6 +1,6 @@
-//! Lets a write use the session of a feed. With that, one session is enough for a watch and for rare writes.
+//! Lets a write use the session of a mirror. With that, one session is enough for a watch and for rare writes.
 //!
-//! The feed's task stays the only one that reads and writes the connection. It passes the frames of one write at a time.
+//! The mirror's task stays the only one that reads and writes the connection. It passes the frames of one write at a time.
 
 use std::sync::Arc;
 
@@ -16,13 +16,13 @@ use crate::error::SessionError;
 /// full, the write is abandoned.
 const QUEUED_FRAMES: usize = 8;
 
-/// What a write asks of the feed's task.
+/// What a write asks of the mirror's task.
 pub(super) enum Command {
     Start { tenant: TenantId, token: Bytes, request: Bytes, answers: mpsc::Sender<Frame> },
     Send(Flags, Bytes),
 }
 
-/// The session of a feed, as the pool has it.
+/// The session of a mirror, as the pool has it.
 #[derive(Clone)]
 pub(super) struct SharedSession {
     pub(super) daemon: Option<Incarnation>,
@@ -43,7 +43,7 @@ impl SharedSession {
     }
 }
 
-/// The right to one stream in the session of a feed.
+/// The right to one stream in the session of a mirror.
 pub(super) struct BorrowedSession {
     pub(super) session: SharedSession,
     _permit: OwnedSemaphorePermit,
@@ -77,7 +77,7 @@ struct OpenWrite {
     answers: mpsc::Sender<Frame>,
 }
 
-/// The feed's side. Dropping it ends the write that is under way.
+/// The mirror's side. Dropping it ends the write that is under way.
 pub(super) struct WriteRelay {
     shared: SharedSession,
     commands: mpsc::Receiver<Command>,

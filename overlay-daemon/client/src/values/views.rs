@@ -1,10 +1,10 @@
 //! What all clones of a client know of values.
 //!
-//! Requests, feeds and watches run on different tasks, but each must see what the others have learnt. So one lock
-//! guards the core's [`View`] of each tenant, together with the registry of feeds and readers. It is held for one
+//! Requests, mirrors and watches run on different tasks, but each must see what the others have learnt. So one lock
+//! guards the protocol's [`View`] of each tenant, together with the registry of mirrors and readers. It is held for one
 //! update or one batch of changes.
 //!
-//! The registry doesn't own the feeds. Watches and `Copies` do, and a feed ends when its last owner drops it.
+//! The registry doesn't own the mirrors. Watches and `Copies` do, and a mirror ends when its last owner drops it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -21,42 +21,42 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::error::ValueError;
-use super::feed::{FeedId, FeedSignals, FeedSpec, FeedStatus};
+use super::mirror_spec::{MirrorKey, MirrorSignals, MirrorSpec, MirrorStatus};
 use super::sessions::RequestSessions;
 use super::shared_memory::SharedMemory;
 use super::token_snapshot::{AcceptedToken, TokenSnapshot};
 use crate::elapsed::ElapsedClock;
 
-/// How many feeds a client may have. Each needs a session.
-const MAX_FEEDS: usize = 128;
+/// How many mirrors a client may have. Each needs a session.
+const MAX_MIRRORS: usize = 128;
 
-/// Owns a mirror and the task that fills it. Dropping it ends both, and takes the cache's lock.
-pub(super) struct Feed {
-    pub(super) cache: Arc<Cache>,
-    pub(super) id: FeedId,
-    pub(super) signals: FeedSignals,
+/// Owns a mirror and the task that fills it. Dropping it ends both, and takes the lock of the views.
+pub(super) struct MirrorHandle {
+    pub(super) views: Arc<ValueViews>,
+    pub(super) id: MirrorKey,
+    pub(super) signals: MirrorSignals,
     _task: JoinSet<()>,
 }
 
-impl Drop for Feed {
+impl Drop for MirrorHandle {
     fn drop(&mut self) {
-        let mut state = self.cache.lock();
-        state.feeds.remove(&self.id);
+        let mut state = self.views.lock();
+        state.mirrors.remove(&self.id);
         state.view(self.id.tenant).remove_mirror(self.id.mirror);
         state.count_memory();
     }
 }
 
-/// A new reader of a feed. Pass it to [`Cache::close_reader`] when it is no longer needed.
+/// A new reader of a mirror. Pass it to [`ValueViews::close_reader`] when it is no longer needed.
 pub(super) struct OpenedReader {
-    pub(super) feed: Arc<Feed>,
+    pub(super) mirror: Arc<MirrorHandle>,
     pub(super) reader: Reader,
     /// Wakes the reader when the mirror has changes for it.
     pub(super) changed: Arc<Notify>,
 }
 
 /// What all mirrors hold together.
-pub(super) struct CacheSize {
+pub(super) struct MirroredSize {
     pub(super) entries: u64,
     pub(super) bytes: u64,
 }
@@ -69,17 +69,17 @@ pub(super) enum CopyRoom {
     NoCopy,
 }
 
-/// The entry of a feed in the registry.
+/// The entry of a mirror in the registry.
 struct Registration {
-    spec: FeedSpec,
-    /// The token that may read this feed. Only a copy has one, and only after a daemon has accepted it.
+    spec: MirrorSpec,
+    /// The token that may read this mirror. Only a copy has one, and only after a daemon has accepted it.
     accepted_token: Option<AcceptedToken>,
-    feed: Weak<Feed>,
-    signals: FeedSignals,
+    mirror: Weak<MirrorHandle>,
+    signals: MirrorSignals,
 }
 
 impl Registration {
-    fn serves(&self, spec: &FeedSpec) -> bool {
+    fn serves(&self, spec: &MirrorSpec) -> bool {
         self.spec == *spec && !self.signals.has_ended()
     }
 
@@ -92,11 +92,11 @@ impl Registration {
 struct State {
     clock: ElapsedClock,
     views: BTreeMap<TenantId, View>,
-    feeds: BTreeMap<FeedId, Registration>,
+    mirrors: BTreeMap<MirrorKey, Registration>,
     /// How to wake each open reader.
     readers: BTreeMap<(TenantId, ReaderId), Arc<Notify>>,
     memory: Option<SharedMemory>,
-    /// Takes the place of the limit with which a feed has begun.
+    /// Takes the place of the limit with which a mirror has begun.
     max_watched_bytes: Option<u64>,
 }
 
@@ -120,18 +120,18 @@ impl State {
 
     fn count_memory(&mut self) {
         if let Some(memory) = &mut self.memory {
-            memory.update(self.views.values().map(View::memory).sum(), self.feeds.len());
+            memory.update(self.views.values().map(View::memory).sum(), self.mirrors.len());
         }
     }
 
-    fn find_feed(&self, spec: &FeedSpec) -> Option<(&FeedId, &Registration)> {
-        self.feeds.iter().find(|(_, registration)| registration.serves(spec))
+    fn find_mirror(&self, spec: &MirrorSpec) -> Option<(&MirrorKey, &Registration)> {
+        self.mirrors.iter().find(|(_, registration)| registration.serves(spec))
     }
 
     /// Finds the copy of an earlier token that `token` replaces. If there are several, the token that expires last
     /// wins.
     fn predecessor(&self, tenant: TenantId, token: &AcceptedToken) -> Option<MirrorId> {
-        let renewable = self.feeds.iter().filter_map(|(id, registration)| {
+        let renewable = self.mirrors.iter().filter_map(|(id, registration)| {
             let earlier_token = registration.accepted_token.as_ref()?;
             let is_renewable = id.tenant == tenant && token.renews(earlier_token);
             is_renewable.then_some((earlier_token.claims.exp, id.mirror))
@@ -141,10 +141,10 @@ impl State {
     }
 
     /// Keeps in the copy `id` what is still watched with the tokens that its token has replaced.
-    fn keep_watched(&mut self, id: FeedId, now: Millis) {
-        let Some(token) = self.feeds.get(&id).and_then(|feed| feed.accepted_token.as_ref()) else { return };
+    fn keep_watched(&mut self, id: MirrorKey, now: Millis) {
+        let Some(token) = self.mirrors.get(&id).and_then(|mirror| mirror.accepted_token.as_ref()) else { return };
         let Some(view) = self.views.get_mut(&id.tenant) else { return };
-        for (other, registration) in &self.feeds {
+        for (other, registration) in &self.mirrors {
             let is_earlier = registration.accepted_token.as_ref().is_some_and(|earlier| token.renews(earlier));
             if is_earlier && other.tenant == id.tenant && *other != id {
                 view.keep_watched(id.mirror, other.mirror, now);
@@ -152,10 +152,10 @@ impl State {
         }
     }
 
-    fn end_feed(&mut self, id: FeedId, error: ValueError) {
-        if let Some(registration) = self.feeds.get_mut(&id) {
+    fn end_mirror(&mut self, id: MirrorKey, error: ValueError) {
+        if let Some(registration) = self.mirrors.get_mut(&id) {
             registration.accepted_token = None;
-            registration.signals.status.send_replace(FeedStatus::Ended(error));
+            registration.signals.status.send_replace(MirrorStatus::Ended(error));
         }
         if let Some(mirror) = self.view(id.tenant).mirror(id.mirror) {
             mirror.evict_all();
@@ -163,20 +163,20 @@ impl State {
     }
 }
 
-pub(crate) struct Cache {
+pub(crate) struct ValueViews {
     /// The sessions for requests, which all clones share too.
     pub(super) sessions: RequestSessions,
     state: Mutex<State>,
 }
 
 /// Access to the views.
-impl Cache {
+impl ValueViews {
     pub(crate) fn new(clock: Clock) -> Self {
         let clock = ElapsedClock::new(clock);
         let state = State {
             clock,
             views: BTreeMap::new(),
-            feeds: BTreeMap::new(),
+            mirrors: BTreeMap::new(),
             readers: BTreeMap::new(),
             memory: None,
             max_watched_bytes: None,
@@ -211,8 +211,8 @@ impl Cache {
         state.with_view(tenant, |view| work(view, time))
     }
 
-    /// Like [`Self::with_view`], for the mirror of one feed. None if that feed has been dropped.
-    pub(super) fn with_mirror<T>(&self, id: FeedId, work: impl FnOnce(&mut Mirror, Time) -> T) -> Option<T> {
+    /// Like [`Self::with_view`], for one mirror. None if that mirror has been dropped.
+    pub(super) fn with_mirror<T>(&self, id: MirrorKey, work: impl FnOnce(&mut Mirror, Time) -> T) -> Option<T> {
         self.with_view(id.tenant, |view, time| {
             let mirror = view.mirror(id.mirror)?;
             Some(work(mirror, time))
@@ -230,7 +230,7 @@ impl Cache {
         let mut state = self.lock();
         let time = state.clock.time();
         let (&id, _) =
-            state.feeds.iter().find(|(id, feed)| id.tenant == tenant && feed.is_readable_with(token, time))?;
+            state.mirrors.iter().find(|(id, mirror)| id.tenant == tenant && mirror.is_readable_with(token, time))?;
         state.with_view(tenant, |view| read(view, id.mirror, time))
     }
 
@@ -255,21 +255,21 @@ impl Cache {
         self.with_view(tenant, |view, time| view.evict_reads(view.mirrored_bytes().saturating_sub(bytes), time.now));
     }
 
-    pub(super) fn size(&self) -> CacheSize {
+    pub(super) fn size(&self) -> MirroredSize {
         let state = self.lock();
         let entries = state.views.values().map(View::mirrored_entries).sum();
         let bytes = state.views.values().map(View::mirrored_bytes).sum();
-        CacheSize { entries, bytes }
+        MirroredSize { entries, bytes }
     }
 }
 
 /// What readers call.
-impl Cache {
+impl ValueViews {
     /// Checks whether `copy` exists and has room for the key of a read. `max_bytes` is the limit for all mirrors
     /// together.
-    pub(super) fn room_for_read(&self, copy: &FeedSpec, max_bytes: u64) -> CopyRoom {
+    pub(super) fn room_for_read(&self, copy: &MirrorSpec, max_bytes: u64) -> CopyRoom {
         let state = self.lock();
-        let Some((id, _)) = state.find_feed(copy) else { return CopyRoom::NoCopy };
+        let Some((id, _)) = state.find_mirror(copy) else { return CopyRoom::NoCopy };
         let Some(view) = state.views.get(&id.tenant) else { return CopyRoom::NoCopy };
         if view.takes_reads(id.mirror, max_bytes) { CopyRoom::Available } else { CopyRoom::Full }
     }
@@ -278,9 +278,9 @@ impl Cache {
     ///
     /// It may not if the token's file has changed since a daemon accepted it. The copy's task is then woken, so that it
     /// presents the new token.
-    pub(super) fn admit_watch(&self, copy: &FeedSpec, token: &TokenSnapshot, keys: &[TopicFilter]) -> bool {
+    pub(super) fn admit_watch(&self, copy: &MirrorSpec, token: &TokenSnapshot, keys: &[TopicFilter]) -> bool {
         let state = self.lock();
-        let Some((id, registration)) = state.find_feed(copy) else { return true };
+        let Some((id, registration)) = state.find_mirror(copy) else { return true };
         let has_other_token = registration.accepted_token.as_ref().is_some_and(|accepted| accepted.hash != token.hash);
         if has_other_token {
             registration.signals.wake_task.notify_one();
@@ -289,68 +289,68 @@ impl Cache {
         state.views.get(&id.tenant).is_some_and(|view| view.takes_watch(id.mirror, keys))
     }
 
-    /// Opens a reader of `keys` at the feed with this spec. If there is no such feed, this adds one, and spawns the
+    /// Opens a reader of `keys` at the mirror with this spec. If there is no such mirror, this adds one, and spawns the
     /// future that `task` returns to fill it.
     pub(super) fn open_reader<F: Future<Output = ()> + Send + 'static>(
         self: &Arc<Self>,
-        spec: &FeedSpec,
+        spec: &MirrorSpec,
         keys: Vec<TopicFilter>,
-        task: impl FnOnce(FeedId, FeedSignals) -> F,
+        task: impl FnOnce(MirrorKey, MirrorSignals) -> F,
     ) -> Result<OpenedReader, ValueError> {
-        // Dropping a feed takes the lock. So `feed` is declared before the guard, and is dropped after it.
-        let feed;
+        // Dropping a mirror takes the lock. So `mirror` is declared before the guard, and is dropped after it.
+        let mirror;
         let mut state = self.lock();
         let now = state.clock.time().now;
-        let serving = state.feeds.values().filter(|registration| registration.serves(spec));
-        let existing = serving.map(|registration| &registration.feed).find_map(Weak::upgrade);
-        feed = match existing {
-            Some(feed) => feed,
-            None => self.add_feed(&mut state, spec, now, task)?,
+        let serving = state.mirrors.values().filter(|registration| registration.serves(spec));
+        let existing = serving.map(|registration| &registration.mirror).find_map(Weak::upgrade);
+        mirror = match existing {
+            Some(mirror) => mirror,
+            None => self.add_mirror(&mut state, spec, now, task)?,
         };
 
-        let Some(reader) = state.view(spec.tenant).open(feed.id.mirror, keys, now) else {
+        let Some(reader) = state.view(spec.tenant).open(mirror.id.mirror, keys, now) else {
             let reason = format!("one token watches at most {MAX_WATCHED_KEYS} keys at a time: watch their prefix");
             return Err(ValueError::Unavailable(reason));
         };
         let changed = Arc::new(Notify::new());
         state.readers.insert((spec.tenant, reader.id()), Arc::clone(&changed));
-        feed.signals.wake_task.notify_one();
-        Ok(OpenedReader { feed: Arc::clone(&feed), reader, changed })
+        mirror.signals.wake_task.notify_one();
+        Ok(OpenedReader { mirror: Arc::clone(&mirror), reader, changed })
     }
 
-    fn add_feed<F: Future<Output = ()> + Send + 'static>(
+    fn add_mirror<F: Future<Output = ()> + Send + 'static>(
         self: &Arc<Self>,
         state: &mut State,
-        spec: &FeedSpec,
+        spec: &MirrorSpec,
         now: Millis,
-        task: impl FnOnce(FeedId, FeedSignals) -> F,
-    ) -> Result<Arc<Feed>, ValueError> {
-        if state.feeds.len() >= MAX_FEEDS {
-            let reason = format!("{MAX_FEEDS} different watches or tokens are in use, and each needs a session");
+        task: impl FnOnce(MirrorKey, MirrorSignals) -> F,
+    ) -> Result<Arc<MirrorHandle>, ValueError> {
+        if state.mirrors.len() >= MAX_MIRRORS {
+            let reason = format!("{MAX_MIRRORS} different watches or tokens are in use, and each needs a session");
             return Err(ValueError::Unavailable(reason));
         }
         let mirror = state.view(spec.tenant).add_mirror(now);
-        let id = FeedId { tenant: spec.tenant, mirror };
-        let signals = FeedSignals::new();
+        let id = MirrorKey { tenant: spec.tenant, mirror };
+        let signals = MirrorSignals::new();
         let mut tasks = JoinSet::new();
         tasks.spawn(catch_panic(task(id, signals.clone())).map(drop));
-        let feed = Arc::new(Feed { cache: Arc::clone(self), id, signals: signals.clone(), _task: tasks });
+        let mirror = Arc::new(MirrorHandle { views: Arc::clone(self), id, signals: signals.clone(), _task: tasks });
         let registration =
-            Registration { spec: spec.clone(), accepted_token: None, feed: Arc::downgrade(&feed), signals };
-        state.feeds.insert(id, registration);
-        Ok(feed)
+            Registration { spec: spec.clone(), accepted_token: None, mirror: Arc::downgrade(&mirror), signals };
+        state.mirrors.insert(id, registration);
+        Ok(mirror)
     }
 
-    pub(super) fn close_reader(&self, id: FeedId, reader: &Reader) {
+    pub(super) fn close_reader(&self, id: MirrorKey, reader: &Reader) {
         self.lock().readers.remove(&(id.tenant, reader.id()));
         self.with_mirror(id, |mirror, time| mirror.close(reader, time.now));
     }
 }
 
-/// What the tasks of feeds call.
-impl Cache {
-    /// Passes an update to the mirror of a feed, and keeps all mirrors within `max_bytes` and the shared memory.
-    pub(super) fn handle_update(&self, id: FeedId, update: Update, max_bytes: u64) -> Result<(), StaleSession> {
+/// What the tasks of mirrors call.
+impl ValueViews {
+    /// Passes an update to a mirror, and keeps all mirrors within `max_bytes` and the shared memory.
+    pub(super) fn handle_update(&self, id: MirrorKey, update: Update, max_bytes: u64) -> Result<(), StaleSession> {
         let mut state = self.lock();
         let time = state.clock.time();
         let max_bytes = state.max_watched_bytes.unwrap_or(max_bytes);
@@ -370,10 +370,10 @@ impl Cache {
     ///
     /// A renewed fixed token gets a copy of its own. That inherits the values of the previous token's copy, so that
     /// they needn't be downloaded again.
-    pub(super) fn handle_accepted_token(&self, id: FeedId, token: AcceptedToken) {
+    pub(super) fn handle_accepted_token(&self, id: MirrorKey, token: AcceptedToken) {
         let mut state = self.lock();
         let predecessor = state.predecessor(id.tenant, &token);
-        let Some(registration) = state.feeds.get_mut(&id) else { return };
+        let Some(registration) = state.mirrors.get_mut(&id) else { return };
         let had_token = registration.accepted_token.is_some();
         registration.accepted_token = Some(token);
         if !had_token && let Some(predecessor) = predecessor {
@@ -382,19 +382,19 @@ impl Cache {
         }
     }
 
-    /// Stops reads from a feed whose token a daemon has refused, until one accepts the next token.
-    pub(super) fn handle_refused_token(&self, id: FeedId) {
-        if let Some(registration) = self.lock().feeds.get_mut(&id) {
+    /// Stops reads from a mirror whose token a daemon has refused, until one accepts the next token.
+    pub(super) fn handle_refused_token(&self, id: MirrorKey) {
+        if let Some(registration) = self.lock().mirrors.get_mut(&id) {
             registration.accepted_token = None;
         }
         self.with_mirror(id, |mirror, _| mirror.handle_refusal());
     }
 
-    /// Evicts the keys that a feed no longer needs, and ends the feed if none is left. Returns whether it has ended.
-    pub(super) fn evict_idle(&self, id: FeedId) -> bool {
+    /// Evicts the keys that a mirror no longer needs, and ends the mirror if none is left. Returns whether it has ended.
+    pub(super) fn evict_idle(&self, id: MirrorKey) -> bool {
         let mut state = self.lock();
         let time = state.clock.time();
-        let token = state.feeds.get(&id).and_then(|registration| registration.accepted_token.as_ref());
+        let token = state.mirrors.get(&id).and_then(|registration| registration.accepted_token.as_ref());
         let has_expired = token.is_some_and(|token| token.has_expired(time.unix_ms));
         state.keep_watched(id, time.now);
         let Some(mirror) = state.view(id.tenant).mirror(id.mirror) else { return true };
@@ -406,18 +406,18 @@ impl Cache {
             return false;
         }
         // The lock is still held, so no reader can have opened since the check.
-        state.end_feed(id, ValueError::watch_ended());
+        state.end_mirror(id, ValueError::watch_ended());
         true
     }
 
-    /// Ends a feed for good. Its readers get `error`.
-    pub(super) fn end_feed(&self, id: FeedId, error: ValueError) {
-        self.lock().end_feed(id, error);
+    /// Ends a mirror for good. Its readers get `error`.
+    pub(super) fn end_mirror(&self, id: MirrorKey, error: ValueError) {
+        self.lock().end_mirror(id, error);
     }
 }
 
-impl std::fmt::Debug for Cache {
+impl std::fmt::Debug for ValueViews {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Cache").finish_non_exhaustive()
+        f.debug_struct("ValueViews").finish_non_exhaustive()
     }
 }

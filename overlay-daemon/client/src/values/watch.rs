@@ -1,6 +1,6 @@
 //! Delivers the values of some keys, and then their changes.
 //!
-//! A watch has no queue that could overflow. It is a position in the mirror of a feed, and takes changes from there when
+//! A watch has no queue that could overflow. It is a position in a mirror, and takes changes from there when
 //! the application asks for them. Lists, and reads that add a key to the copy, use a watch for a moment too.
 
 use std::collections::VecDeque;
@@ -13,11 +13,11 @@ use overlay_protocol::values::Kind;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-use super::cache::{Feed, OpenedReader};
 use super::error::ValueError;
-use super::feed::FeedStatus;
+use super::mirror_spec::MirrorStatus;
 use super::monitor::{CONFIRM_EVERY, Reporter, WatchMonitor};
 use super::types::{Change, Value, ValueState};
+use super::views::{MirrorHandle, OpenedReader};
 use crate::error::Rejection;
 
 /// How many bytes of changes a watch takes from its mirror at a time. It keeps them even if they are replaced meanwhile.
@@ -27,8 +27,8 @@ const BATCH_BYTES: usize = 64 << 10;
 ///
 /// A watch that is read slowly skips versions. Nothing is queued for it.
 pub struct Watch {
-    feed: Arc<Feed>,
-    status: watch::Receiver<FeedStatus>,
+    handle: Arc<MirrorHandle>,
+    status: watch::Receiver<MirrorStatus>,
     mirror_changed: Arc<Notify>,
     reader: Reader,
     /// The rest of the last batch, which [`Self::next`] has not returned yet.
@@ -43,10 +43,10 @@ pub struct Watch {
 
 impl Watch {
     pub(super) fn new(opened: OpenedReader, max_bytes: u64) -> Self {
-        let OpenedReader { feed, reader, changed } = opened;
-        let status = feed.signals.status.subscribe();
+        let OpenedReader { handle, reader, changed } = opened;
+        let status = handle.signals.status.subscribe();
         Self {
-            feed,
+            handle,
             status,
             mirror_changed: changed,
             reader,
@@ -193,10 +193,10 @@ impl Watch {
         }
     }
 
-    /// Waits until the mirror can answer for the watched keys, or until the feed has failed to reach a daemon.
+    /// Waits until the mirror can answer for the watched keys, or until its task has failed to reach a daemon.
     pub(super) async fn wait_until_loaded(&mut self) -> Result<(), ValueError> {
         loop {
-            if matches!(self.status(), FeedStatus::Retrying(_)) {
+            if matches!(self.status(), MirrorStatus::Retrying(_)) {
                 return Ok(());
             }
             let state = self.with_mirror(|mirror, reader, _| mirror.state(reader))?;
@@ -216,9 +216,9 @@ impl Watch {
         let no_answer = || ValueError::Unavailable("no daemon has answered".to_owned());
         loop {
             match self.status() {
-                FeedStatus::Connecting => return Err(no_answer()),
-                FeedStatus::Retrying(error) => return Err(error),
-                FeedStatus::Streaming | FeedStatus::Ended(_) => {}
+                MirrorStatus::Connecting => return Err(no_answer()),
+                MirrorStatus::Retrying(error) => return Err(error),
+                MirrorStatus::Streaming | MirrorStatus::Ended(_) => {}
             }
             if !self.has_begun()? {
                 return Err(no_answer());
@@ -233,7 +233,7 @@ impl Watch {
 
     /// Runs `work` on the mirror. Fails if the mirror has ended this watch.
     pub(super) fn with_mirror<T>(&self, work: impl FnOnce(&mut Mirror, &Reader, Time) -> T) -> Result<T, ValueError> {
-        let result = self.feed.cache.with_mirror(self.feed.id, |mirror, time| match mirror.error(&self.reader) {
+        let result = self.handle.views.with_mirror(self.handle.id, |mirror, time| match mirror.error(&self.reader) {
             Some(error) => Err(error),
             None => Ok(work(mirror, &self.reader, time)),
         });
@@ -242,7 +242,7 @@ impl Watch {
     }
 
     fn take_changes(&mut self, max_bytes: usize) -> Result<Vec<values::Change>, ValueError> {
-        let result = self.feed.cache.with_mirror(self.feed.id, |mirror, time| {
+        let result = self.handle.views.with_mirror(self.handle.id, |mirror, time| {
             // The mirror's timer doesn't count the time for which the machine has slept.
             mirror.handle_timeout(time);
             mirror.read(&mut self.reader, max_bytes)
@@ -255,7 +255,7 @@ impl Watch {
         self.with_mirror(|mirror, reader, _| mirror.has_begun(reader))
     }
 
-    /// Waits until the mirror or the feed's status may have changed.
+    /// Waits until the mirror or its status may have changed.
     async fn changed(&mut self) -> Result<(), ValueError> {
         self.check_not_ended()?;
         tokio::select! {
@@ -265,13 +265,13 @@ impl Watch {
         }
     }
 
-    fn status(&self) -> FeedStatus {
+    fn status(&self) -> MirrorStatus {
         self.status.borrow().clone()
     }
 
     fn check_not_ended(&self) -> Result<(), ValueError> {
         match self.status() {
-            FeedStatus::Ended(error) => Err(error),
+            MirrorStatus::Ended(error) => Err(error),
             _ => Ok(()),
         }
     }
@@ -312,7 +312,7 @@ fn public_change(change: values::Change) -> Change {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        self.feed.cache.close_reader(self.feed.id, &self.reader);
+        self.handle.views.close_reader(self.handle.id, &self.reader);
     }
 }
 

@@ -1,6 +1,6 @@
 //! The requests that change values: of one key, of many keys, and of a whole prefix.
 //!
-//! All of them become one [`Write`] of the core. Content above 64 KiB is first uploaded as an object, and the write then
+//! All of them become one [`Write`]. Content above 64 KiB is first uploaded as an object, and the write then
 //! carries only the object's name and size.
 
 use std::pin::pin;

@@ -31,7 +31,7 @@
 //! | --- | --- |
 //! | sessions, and memory for unread answers | `daemon/limits/admission.rs` |
 //! | a session's useless frames, and its streams | `daemon/limits/flow_control.rs`, `session.rs` |
-//! | requests for objects, and capacity for them | `objects/requests/client.rs`, `objects/copies/capacity.rs` |
+//! | requests for objects, and capacity for them | `objects/requests/request.rs`, `objects/copies/capacity.rs` |
 //! | capacity for values, and their pending writes | `values/storage/capacity.rs`, `values/writes/` |
 
 pub(crate) mod request_kind;

@@ -12,14 +12,14 @@ use super::context::peer_streams::{DrainReports, PeerStream};
 use super::copies::role::{OFFER_WAIT_MS, RECONNECT_WAIT_MS};
 use super::copies::swarm::Stripe;
 use super::copies::{Copies, Disk, LaterFormat};
+use super::discovery::bulk_census::{BulkCensuses, ObjectList};
 use super::discovery::census::{Censuses, OwnAnswer, Question};
-use super::discovery::roll_call::{Roll, RollCalls};
 use super::discovery::search::Search;
 use super::model::events::{Command, Event, Naming, ObjectStats, Peers, Purpose, StreamId, Warning};
 use super::model::key::ObjectKey;
 use super::pass_through::PassThroughs;
-use super::requests::clients::Clients;
-use super::retention::audit::Audits;
+use super::requests::open_requests::OpenRequests;
+use super::retention::keeper_check::KeeperChecks;
 use super::retention::keepers;
 use super::retention::leases;
 use super::retention::losses::LossDetector;
@@ -53,9 +53,9 @@ pub struct Outcome {
 pub struct Engine {
     pub(super) state: State,
     send_queue: SendQueue,
-    audits: Audits,
+    keeper_checks: KeeperChecks,
     loss_detector: LossDetector,
-    clients: Clients,
+    requests: OpenRequests,
     ticked_at: Millis,
     /// Whether pieces from before the start may still have to be verified.
     is_scrubbing: bool,
@@ -77,15 +77,15 @@ impl Engine {
             copies: Copies::new(disk),
             search: Search::default(),
             censuses: Censuses::new(daemon),
-            roll_calls: RollCalls::new(daemon),
+            bulk_censuses: BulkCensuses::new(daemon),
             pass_throughs: PassThroughs::default(),
         };
         Self {
             state,
             send_queue: SendQueue::default(),
-            audits: Audits::default(),
+            keeper_checks: KeeperChecks::default(),
             loss_detector: LossDetector::new(daemon),
-            clients: Clients::default(),
+            requests: OpenRequests::default(),
             ticked_at: time.now,
             is_scrubbing: has_disk,
         }
@@ -115,9 +115,9 @@ impl Engine {
             keepers::handle_whole(state, key);
         }
         self.send_queue.advance(state);
-        self.audits.advance(state);
+        self.keeper_checks.advance(state);
         keepers::find_partners(state);
-        self.clients.advance(state);
+        self.requests.advance(state);
         state.pass_throughs.advance(&mut state.cx, &mut state.search);
         let lost = self.loss_detector.advance(state);
         if state.cx.is_draining {
@@ -131,17 +131,17 @@ impl Engine {
     }
 
     pub(super) fn stats(&self) -> ObjectStats {
-        stats::compute(&self.state, &self.clients)
+        stats::compute(&self.state, &self.requests)
     }
 
     /// Does the periodic work.
     fn tick(&mut self, now: Millis) {
         self.ticked_at = now;
         leases::renew(&mut self.state);
-        let State { cx, copies, search, censuses, roll_calls, pass_throughs } = &mut self.state;
+        let State { cx, copies, search, censuses, bulk_censuses, pass_throughs } = &mut self.state;
         search.expire(now);
         censuses.expire(now);
-        roll_calls.expire(now);
+        bulk_censuses.expire(now);
         pass_throughs.expire(now);
         copies.expire(cx);
         copies.shrink_to_limits(cx);
@@ -158,15 +158,15 @@ impl Engine {
     }
 
     fn tick_interval_ms(&self) -> Option<u64> {
-        let State { cx, copies, search, censuses, roll_calls, pass_throughs } = &self.state;
+        let State { cx, copies, search, censuses, bulk_censuses, pass_throughs } = &self.state;
         let is_fetching = copies.iter().any(|(_, copy)| !copy.is_whole());
-        if is_fetching || self.is_scrubbing || !self.clients.is_empty() {
+        if is_fetching || self.is_scrubbing || !self.requests.is_empty() {
             return Some(BUSY_TICK_MS);
         }
         let has_nothing_to_expire = copies.is_empty()
             && search.is_empty()
             && censuses.is_empty()
-            && roll_calls.is_empty()
+            && bulk_censuses.is_empty()
             && pass_throughs.is_empty();
         if has_nothing_to_expire && !cx.named.has_suspects() {
             return None;
@@ -182,10 +182,10 @@ impl Engine {
                     PeerStream { tenant, daemon, proximity, drain: DrainReports::default(), piece_at: Millis(0) };
                 self.handle_peer_stream_opened(id, stream);
             }
-            Event::Opened(id, tenant, purpose) => self.clients.open(state, id, tenant, purpose),
+            Event::Opened(id, tenant, purpose) => self.requests.open(state, id, tenant, purpose),
             Event::Record(id, payload) => self.handle_payload(id, payload),
             Event::Closed(id) if state.cx.peer_streams.get(id).is_some() => self.remove_peer_stream(id),
-            Event::Closed(id) => self.clients.handle_closed(state, id),
+            Event::Closed(id) => self.requests.handle_closed(state, id),
             Event::Limits(limits) => state.cx.limits = limits,
             Event::Peers(peers) => keepers::handle_peers(state, peers),
             Event::Named(namings) => {
@@ -241,7 +241,7 @@ impl Engine {
 
     fn handle_payload(&mut self, id: StreamId, payload: Bytes) {
         let Some(stream) = self.state.cx.peer_streams.get(id) else {
-            self.clients.handle_record(&mut self.state, id, payload);
+            self.requests.handle_record(&mut self.state, id, payload);
             return;
         };
         // A peer's record that cannot be decoded is ignored, since a later version may have more kinds.
@@ -252,7 +252,7 @@ impl Engine {
 
     fn handle_peer_record(&mut self, stream: StreamId, tenant: TenantId, record: ObjectRecord) {
         let state = &mut self.state;
-        let State { cx, copies, search, censuses, roll_calls, .. } = state;
+        let State { cx, copies, search, censuses, bulk_censuses, .. } = state;
         let key = |name| ObjectKey { tenant, name };
         match record {
             // Finding objects.
@@ -263,8 +263,10 @@ impl Engine {
                 self.handle_census(stream, id, Question { key: key(name), subject })
             }
             ObjectRecord::Tally(id, answer) => censuses.handle_answer(cx, stream, id, answer),
-            ObjectRecord::RollCall(id, names) => roll_calls.handle_call(cx, copies, stream, id, Roll { tenant, names }),
-            ObjectRecord::Present(id, counted, names) => roll_calls.handle_answer(cx, stream, id, counted, names),
+            ObjectRecord::BulkCensus(id, names) => {
+                bulk_censuses.handle_question(cx, copies, stream, id, ObjectList { tenant, names })
+            }
+            ObjectRecord::Present(id, counted, names) => bulk_censuses.handle_answer(cx, stream, id, counted, names),
 
             // Moving pieces.
             ObjectRecord::Relay(name) => receive::handle_relay(state, stream, key(name)),
@@ -321,7 +323,7 @@ impl Engine {
         self.state.cx.peer_streams.handle_piece(stream, self.state.cx.time.now);
         match receive::handle_piece(&mut self.state, stream, key, piece) {
             PieceOutcome::Ignored | PieceOutcome::Stored => {}
-            PieceOutcome::PassedThrough => self.clients.handle_passing_piece(&mut self.state, key, index, piece),
+            PieceOutcome::PassedThrough => self.requests.handle_passing_piece(&mut self.state, key, index, piece),
             PieceOutcome::False => self.ban(stream),
         }
     }
@@ -376,10 +378,10 @@ impl Engine {
         self.send_queue.remove_peer_stream(id);
         state.search.remove_peer_stream(id);
         state.censuses.remove_peer_stream(&mut state.cx, id);
-        state.roll_calls.remove_peer_stream(&mut state.cx, id);
+        state.bulk_censuses.remove_peer_stream(&mut state.cx, id);
         state.pass_throughs.remove_peer_stream(id);
         state.cx.named.suspect_all_of(stream.tenant);
-        self.audits.restart(state);
+        self.keeper_checks.restart(state);
         for key in state.copies.keys() {
             self.forget_peer_copy(id, key, RECONNECT_WAIT_MS);
         }

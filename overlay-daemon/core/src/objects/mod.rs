@@ -2,7 +2,7 @@
 //!
 //! An object is too large to gossip to every daemon, yet any daemon must be able to serve it, and the loss of one
 //! daemon must not lose it. So two daemons, its *keepers*, hold an object for its lifetime. Any other daemon searches
-//! the mesh when a client asks for it, fetches it piece by piece as in BitTorrent, and holds it as a *cache* for a
+//! the mesh when a client asks for it, fetches it piece by piece as in BitTorrent, and holds a *cached copy* for a
 //! while.
 //!
 //! The [`Engine`] stands beside the [`Daemon`](crate::daemon::Daemon), and the shell runs it on a thread of its own, so that

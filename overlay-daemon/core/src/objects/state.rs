@@ -6,8 +6,8 @@ use overlay_protocol::object::{ObjectRecord, Offer, Subject};
 use super::context::{Context, MAX_SKEW_MS};
 use super::copies::Copies;
 use super::copies::role::Role;
+use super::discovery::bulk_census::BulkCensuses;
 use super::discovery::census::{Censuses, OwnAnswer, Question};
-use super::discovery::roll_call::RollCalls;
 use super::discovery::search::Search;
 use super::model::events::StreamId;
 use super::model::key::ObjectKey;
@@ -19,7 +19,7 @@ pub(super) struct State {
     pub(super) copies: Copies,
     pub(super) search: Search,
     pub(super) censuses: Censuses,
-    pub(super) roll_calls: RollCalls,
+    pub(super) bulk_censuses: BulkCensuses,
     pub(super) pass_throughs: PassThroughs,
 }
 
@@ -79,10 +79,10 @@ impl State {
         search.lengthen(key, subject);
         if let Some(copy) = copies.get_mut(key) {
             // If the object was stored for a value and no value names it now, its keepers may have evicted it. A cached
-            // copy may then be the last one, so it has to stay until an audit has found a keeper.
+            // copy may then be the last one, so it has to stay until a keeper check has found a keeper.
             let was_for_former_value = copy.description.lease.is_some() && !cx.named.contains(key);
-            if copy.role == Role::Cache && was_for_former_value {
-                copy.role = Role::UnauditedCache;
+            if copy.role == Role::Cached && was_for_former_value {
+                copy.role = Role::AwaitsKeeperCheck;
             }
             copy.description.lengthen(subject);
         }

@@ -6,16 +6,16 @@ use super::copies::LocalCopy;
 use super::copies::role::Role;
 use super::model::events::ObjectStats;
 use super::model::key::ObjectKey;
-use super::requests::clients::Clients;
+use super::requests::open_requests::OpenRequests;
 use super::retention::keepers;
 use super::state::State;
 
-pub(super) fn compute(state: &State, clients: &Clients) -> ObjectStats {
+pub(super) fn compute(state: &State, requests: &OpenRequests) -> ObjectStats {
     let State { cx, copies, .. } = state;
     let mut stats = ObjectStats {
         memory_bytes: copies.used_memory_bytes(),
         disk_bytes: copies.used_disk_bytes(),
-        delays_drain: !clients.is_empty() || awaits_handover(state),
+        delays_drain: !requests.is_empty() || awaits_handover(state),
         ..cx.totals
     };
     for (key, copy) in copies.iter() {
@@ -36,7 +36,7 @@ pub(super) fn compute(state: &State, clients: &Clients) -> ObjectStats {
 /// Whether an accepted object should be whole at two keepers, and is not.
 fn is_unpaired(cx: &Context, key: ObjectKey, copy: &LocalCopy) -> bool {
     let lacks_second_copy = match copy.role {
-        Role::Cache | Role::UnauditedCache => false,
+        Role::Cached | Role::AwaitsKeeperCheck => false,
         Role::LoneKeeper(_) => !copy.is_provisional,
         Role::PairedKeeper(_) => !copy.is_whole(),
     };

@@ -273,7 +273,7 @@ pub(super) struct SharedFeeds<'a> {
     now: u64,
 }
 
-impl feeds::Feeds for SharedFeeds<'_> {
+impl feeds::FeedProvider for SharedFeeds<'_> {
     type Feed = SharedFeed;
 
     fn sizes(&self) -> TableSizes {

@@ -32,11 +32,11 @@
 //!   it has applied. Both are values under reserved prefixes (`model::targets`, `model::reports`).
 //!
 //! A daemon has an [`Engine`], which talks to its peers over the same sessions as the gossip of messages. A client has
-//! a [`View`](overlay_protocol::client::values::View), with everything that it knows of the values. The view's `Mirror`s are
-//! copies of the keys that the client uses, which a daemon keeps up to date. Both sides are state machines without I/O.
+//! a [`View`](overlay_protocol::client::values::View), with everything that it knows of the values. The view's `Mirror`s
+//! hold the keys that the client uses, and a daemon keeps them up to date. Both sides are state machines without I/O.
 //!
-//! Each folder is a layer, which uses only the layers before it. Those that a client needs are in `overlay-protocol`:
-//! `model`, `cache`, `client`, and half of `records`.
+//! Each folder is a layer, which uses only the layers before it. A client needs `model` and half of `records`, so
+//! those are in [`overlay_protocol::values`].
 //!
 //! | Layer | Subject |
 //! | --- | --- |
@@ -47,8 +47,6 @@
 //! | `replication` | How the tables of daemons become equal, and when a write is confirmed |
 //! | `writes` | How a daemon checks, versions and commits a client's write |
 //! | `server` | The daemon's side of watches, and the engine that the rest of the daemon calls |
-//! | `cache` | A client's copy of the keys that it uses |
-//! | `client` | How a client answers the reads of its application, and how it writes |
 
 mod storage;
 mod records;

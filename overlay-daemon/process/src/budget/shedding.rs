@@ -126,12 +126,12 @@ impl Budget {
     fn evict_some_cache(&self, bytes: u64) -> bool {
         let counted_before = self.counter.total();
         let has_freed = || self.counter.total() < counted_before;
-        self.caches.evict_expendable();
+        self.reclaimable.evict_expendable();
         if !has_freed() {
-            self.caches.evict(bytes);
+            self.reclaimable.evict(bytes);
         }
         if !has_freed() {
-            self.caches.evict_in_use(bytes);
+            self.reclaimable.evict_in_use(bytes);
         }
         has_freed()
     }

@@ -12,7 +12,7 @@ fn budget() -> Budget {
 /// Entries of 1 MiB.
 struct Cache(Mutex<Vec<CountedBytes>>);
 
-impl Caches for Cache {
+impl Reclaimable for Cache {
     fn evictable_bytes(&self, _wanted: u64) -> u64 {
         (self.0.lock().unwrap().len() * MIB) as u64
     }

@@ -11,7 +11,7 @@ pub use census::{CensusId, Counted, Subject, Tally};
 pub use lease::{Claim, LEASE_MS, Lease, Need};
 pub use name::{InvalidObjectName, ObjectName};
 pub use record::{
-    Description, Holding, MAX_CALLED, MAX_RANGES, MAX_RECORD_BYTES, ObjectRecord, Offer, is_content_type,
+    Description, Holding, MAX_BULK_NAMES, MAX_RANGES, MAX_RECORD_BYTES, ObjectRecord, Offer, is_content_type,
 };
 pub use tree::{Layout, PIECE_BYTES, Tree, TreeBuilder};
 

@@ -15,8 +15,8 @@ use crate::frame::CHUNK_BYTES;
 pub const MAX_RECORD_BYTES: usize = CHUNK_BYTES + 2_048;
 /// Ranges of pieces in one record, at most.
 pub const MAX_RANGES: usize = 1_024;
-/// Names in one roll call, at most.
-pub const MAX_CALLED: usize = 512;
+/// Names in one bulk census, at most.
+pub const MAX_BULK_NAMES: usize = 512;
 
 /// Whether a text may be the content type of an object. It must be safe in a header and on a terminal.
 #[must_use]
@@ -143,7 +143,7 @@ pub enum ObjectRecord {
     /// What the sender knows about the lease of an object that it keeps with the receiver.
     Lease(ObjectName, Lease),
     /// Which of these objects do you have, or any daemon that you reach?
-    RollCall(CensusId, Vec<ObjectName>),
+    BulkCensus(CensusId, Vec<ObjectName>),
     /// The answer to that: which daemons have answered, and the objects that were found.
     Present(CensusId, Counted, Vec<ObjectName>),
 }
@@ -222,7 +222,7 @@ impl ObjectRecord {
                 })
             }
             25 => Self::Lease(name(from)?, Lease::decode(from)?),
-            26 => Self::RollCall(CensusId::decode(from)?, names(from)?),
+            26 => Self::BulkCensus(CensusId::decode(from)?, names(from)?),
             27 => Self::Present(CensusId::decode(from)?, Counted::decode(from)?, names(from)?),
             _ => return None,
         };
@@ -289,7 +289,7 @@ impl ObjectRecord {
                 join(24, &[&layout.name.0, numbers.as_flattened(), &length(text), text, &[flags]])
             }
             Self::Lease(name, lease) => join(25, &[&name.0, &lease.encode()]),
-            Self::RollCall(id, names) => join(26, &[&id.encode(), &joined(names)]),
+            Self::BulkCensus(id, names) => join(26, &[&id.encode(), &joined(names)]),
             Self::Present(id, state, names) => join(27, &[&id.encode(), &[*state as u8], &joined(names)]),
         }
     }
@@ -385,7 +385,7 @@ fn name(from: &mut Bytes) -> Option<ObjectName> {
 /// Names to the end of the record.
 fn names(from: &mut Bytes) -> Option<Vec<ObjectName>> {
     let mut names = Vec::new();
-    while !from.is_empty() && names.len() < MAX_CALLED {
+    while !from.is_empty() && names.len() < MAX_BULK_NAMES {
         names.push(name(from)?);
     }
     Some(names)

@@ -4,7 +4,7 @@
 //! task of a feed panics, its readers resume in a replay, and are not current until that has caught up.
 
 mod session_memory;
-mod sessions;
+mod resources;
 mod upstream;
 mod open_feeds;
 mod registry;
@@ -15,5 +15,5 @@ mod tests;
 
 pub(super) use open_feeds::OpenFeeds;
 pub(super) use reader::{Next, Reader};
-pub(super) use registry::Feeds;
+pub(super) use registry::FeedRegistry;
 pub(super) use upstream::Item;

@@ -12,7 +12,7 @@ use overlay_protocol::doubt::Doubt;
 use overlay_protocol::time::Millis;
 use tokio::time::{Instant, timeout_at};
 
-use super::registry::Feeds;
+use super::registry::FeedRegistry;
 use super::upstream::Feed;
 use crate::authorization::BearerToken;
 use crate::event::Line;
@@ -29,7 +29,7 @@ pub(crate) type Next = feeds::Next<Line>;
 /// Reads the messages and gaps of its topics.
 #[derive(Debug)]
 pub(crate) struct Reader {
-    feeds: Arc<Feeds>,
+    feeds: Arc<FeedRegistry>,
     token: BearerToken,
     guard: TokenGuard,
     subscription: Subscription<Feed>,
@@ -38,7 +38,7 @@ pub(crate) struct Reader {
 impl Reader {
     /// Subscribes. If the mesh is away, it returns after a while, and still gets everything from `start` on.
     pub(crate) async fn open(
-        feeds: Arc<Feeds>,
+        feeds: Arc<FeedRegistry>,
         token: BearerToken,
         topics: Topics,
         start: Start,

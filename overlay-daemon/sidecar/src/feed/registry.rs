@@ -11,7 +11,7 @@ use overlay_protocol::client::subscriber::{JoinPoint, TableSizes};
 use overlay_transport::system::clock::Clock;
 
 use super::open_feeds::OpenFeeds;
-use super::sessions::Sessions;
+use super::resources::FeedResources;
 use super::upstream::Feed;
 use crate::authorization::BearerToken;
 use crate::event::OctetStream;
@@ -20,16 +20,16 @@ use crate::problem::Problem;
 
 /// The feeds of each token, oldest first. Their readers own them, each at most two.
 #[derive(Debug)]
-pub(crate) struct Feeds {
+pub(crate) struct FeedRegistry {
     client: Client,
     pod_token: Arc<PodToken>,
-    sessions: Arc<Sessions>,
+    resources: Arc<FeedResources>,
     by_token: Mutex<HashMap<blake3::Hash, Vec<Weak<Feed>>>>,
     open: Arc<OpenFeeds>,
     readers: AtomicU64,
 }
 
-impl Feeds {
+impl FeedRegistry {
     pub(crate) fn new(
         client: Client,
         pod_token: Arc<PodToken>,
@@ -37,8 +37,8 @@ impl Feeds {
         budget: Arc<Budget>,
         open: Arc<OpenFeeds>,
     ) -> Self {
-        let sessions = Arc::new(Sessions::new(octet_stream, budget));
-        Self { client, pod_token, sessions, by_token: Mutex::default(), open, readers: AtomicU64::new(0) }
+        let resources = Arc::new(FeedResources::new(octet_stream, budget));
+        Self { client, pod_token, resources, by_token: Mutex::default(), open, readers: AtomicU64::new(0) }
     }
 
     /// Wakes the readers that are no longer current. Their timers don't count the time for which the machine has slept.
@@ -51,11 +51,11 @@ impl Feeds {
     }
 
     pub(super) fn clock(&self) -> Clock {
-        self.sessions.clock
+        self.resources.clock
     }
 
     pub(super) fn budget(&self) -> &Budget {
-        &self.sessions.budget
+        &self.resources.budget
     }
 
     pub(super) fn next_reader_id(&self) -> u64 {
@@ -69,11 +69,11 @@ impl Feeds {
 
 /// The feeds of one token.
 pub(super) struct TokenFeeds<'a> {
-    all: &'a Feeds,
+    all: &'a FeedRegistry,
     token: &'a BearerToken,
 }
 
-impl feeds::Feeds for TokenFeeds<'_> {
+impl feeds::FeedProvider for TokenFeeds<'_> {
     type Feed = Feed;
 
     fn sizes(&self) -> TableSizes {
@@ -88,7 +88,7 @@ impl feeds::Feeds for TokenFeeds<'_> {
     fn open(&mut self, request: FeedRequest) -> Result<(Arc<Feed>, JoinPoint), Problem> {
         let FeedRequest { topics, start, doubt, is_shared } = request;
         let client = self.all.client.with_token(self.token.token());
-        let (feed, point) = Feed::open(&self.all.sessions, client, topics, start, doubt)?;
+        let (feed, point) = Feed::open(&self.all.resources, client, topics, start, doubt)?;
         let feed = Arc::new(feed);
         self.all.open.add(&feed);
         let mut by_token = self.all.by_token.lock().unwrap_or_else(PoisonError::into_inner);

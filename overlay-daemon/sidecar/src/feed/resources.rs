@@ -1,4 +1,4 @@
-//! The sessions for which all feeds compete.
+//! What all feeds share: the clock, the memory budget, and the sessions for which they compete.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -32,9 +32,9 @@ pub(super) struct LiveSession {
     pub(super) memory: AdmittedSession,
 }
 
-/// What all feeds have in common.
+/// What all feeds share.
 #[derive(Debug)]
-pub(super) struct Sessions {
+pub(super) struct FeedResources {
     pub(super) clock: Clock,
     pub(super) budget: Arc<Budget>,
     pub(super) octet_stream: OctetStream,
@@ -51,7 +51,7 @@ pub(super) struct Sessions {
     restart_at: AtomicU64,
 }
 
-impl Sessions {
+impl FeedResources {
     pub(super) fn new(octet_stream: OctetStream, budget: Arc<Budget>) -> Self {
         Self {
             clock: Clock::start(),

@@ -32,7 +32,7 @@ const CLAIMS: &str =
     r#"{"aud":"spiffe://a/ns/b/overlaynode/m","sub":"c","tenants":["0"],"subscribe":["*"],"nbf":0,"exp":99999999999}"#;
 
 struct Test {
-    feeds: Arc<Feeds>,
+    feeds: Arc<FeedRegistry>,
     listener: UnixListener,
     tasks: JoinSet<()>,
     _folder: TempDir,
@@ -51,7 +51,7 @@ impl Test {
         });
         let listener = UnixListener::bind(&socket).unwrap();
         Self {
-            feeds: Arc::new(Feeds::new(
+            feeds: Arc::new(FeedRegistry::new(
                 Client::local(socket),
                 crate::pod_token::PodToken::new(None),
                 OctetStream::Base64,

@@ -19,8 +19,8 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, JoinSet, yield_now};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::resources::{FeedResources, LiveSession};
 use super::session_memory::AdmittedReplay;
-use super::sessions::{LiveSession, Sessions};
 use crate::event::{Line, Renderer};
 use crate::problem::Problem;
 
@@ -89,18 +89,18 @@ pub(super) struct Feed {
 impl Feed {
     /// Starts a feed. It has `doubt` until a daemon answers. Also returns the place at its start.
     pub(super) fn open(
-        sessions: &Arc<Sessions>,
+        resources: &Arc<FeedResources>,
         client: Client,
         topics: Topics,
         start: Start,
         doubt: Doubt,
     ) -> Result<(Self, JoinPoint), Problem> {
         let is_live = start == Start::Now;
-        let time = sessions.clock.time();
+        let time = resources.clock.time();
         let position = start.position(time.unix_ms);
-        let live = is_live.then(|| sessions.open_live()).transpose()?;
+        let live = is_live.then(|| resources.open_live()).transpose()?;
         let max_bytes = if is_live { LIVE_BYTES } else { REPLAY_BYTES };
-        let buffer = Buffer::new(&start, doubt, max_bytes, sessions.budget.counter(), time);
+        let buffer = Buffer::new(&start, doubt, max_bytes, resources.budget.counter(), time);
         let point = buffer.events.seek_head();
         let admission = watch::Sender::new(Admission::Unanswered);
         let state = Arc::new(State { buffer: buffer.into(), demand: Notify::new(), admission, live: live.into() });
@@ -108,7 +108,7 @@ impl Feed {
         let in_doubt_since = doubt.since_unix_ms;
         let receiver = Receiver {
             state: Arc::clone(&state),
-            sessions: Arc::clone(sessions),
+            resources: Arc::clone(resources),
             start,
             opened_at: time,
             position,
@@ -116,7 +116,7 @@ impl Feed {
         };
         let mut task = JoinSet::new();
         let receiver = task.spawn(receiver.run(client, topics.iter().cloned().collect()));
-        let _memory = sessions.budget.count(FEED_BYTES);
+        let _memory = resources.budget.count(FEED_BYTES);
         Ok((Self { topics, replay_from, state, receiver, _task: task, _memory }, point))
     }
 
@@ -163,7 +163,7 @@ impl feeds::Feed for Feed {
 /// The task of a feed.
 struct Receiver {
     state: Arc<State>,
-    sessions: Arc<Sessions>,
+    resources: Arc<FeedResources>,
     start: Start,
     opened_at: Time,
     /// The position of the feed until a daemon accepts it.
@@ -175,10 +175,10 @@ struct Receiver {
 impl Receiver {
     /// Fills the buffer, and closes it at the end, however that comes.
     async fn run(self, client: Client, topics: Vec<TopicFilter>) {
-        let filling = self.sessions.budget.run_shared(Box::pin(self.fill(client, topics)));
+        let filling = self.resources.budget.run_shared(Box::pin(self.fill(client, topics)));
         let ended = catch_panic(filling).await;
         let end = ended.unwrap_or_else(|Panicked| {
-            self.sessions.handle_panic();
+            self.resources.handle_panic();
             self.handle_delay();
             End::Panicked
         });
@@ -187,12 +187,15 @@ impl Receiver {
     }
 
     async fn fill(&self, client: Client, topics: Vec<TopicFilter>) -> End {
-        let permit =
-            if self.start == Start::Now { None } else { self.sessions.wait_for_session(&|| self.handle_delay()).await };
+        let permit = if self.start == Start::Now {
+            None
+        } else {
+            self.resources.wait_for_session(&|| self.handle_delay()).await
+        };
         let end = match self.subscribe(&client, topics).await {
             Ok((subscription, replay)) => {
                 if self.start == Start::Now {
-                    self.state.buffer().handle_start(self.sessions.clock.time());
+                    self.state.buffer().handle_start(self.resources.clock.time());
                 }
                 self.advance(None, &subscription);
                 self.state.admission.send_replace(Admission::Accepted);
@@ -223,7 +226,7 @@ impl Receiver {
             let attempt = if self.start == Start::Now {
                 None
             } else {
-                Some(self.sessions.wait_for_memory(&|| self.handle_delay()).await)
+                Some(self.resources.wait_for_memory(&|| self.handle_delay()).await)
             };
             let receive_buffer = match &attempt {
                 Some((replay, _)) => replay.session.receive_buffer.size,
@@ -232,7 +235,7 @@ impl Receiver {
             let start = match self.start {
                 // Only once the application may have its answer, the start must not move any more.
                 Start::Since(_) if *self.state.admission.borrow() == Admission::Unanswered => self.start.clone(),
-                _ => self.start.postponed(self.opened_at, self.sessions.clock.time()),
+                _ => self.start.postponed(self.opened_at, self.resources.clock.time()),
             };
             let error = match client.follow_with_buffer(topics.clone(), start, receive_buffer).await {
                 Ok(subscription) => return Ok((subscription, attempt.map(|(replay, _)| replay))),
@@ -247,21 +250,21 @@ impl Receiver {
             };
             // `connection_log` reports these, if they last.
             if !matches!(error, SubscribeError::Connect(_)) {
-                self.sessions.log_delay(&error);
+                self.resources.log_delay(&error);
             }
             let doubt = Some(Doubt { cause: Cause::Disconnected, since_unix_ms: self.in_doubt_since });
-            self.state.buffer().advance(None, self.position.clone(), doubt, self.sessions.clock.time());
+            self.state.buffer().advance(None, self.position.clone(), doubt, self.resources.clock.time());
             self.handle_delay();
             sleep(wait.max(backoff.next_delay())).await;
         }
     }
 
     async fn receive(&self, mut subscription: Subscription, mut replay: Option<AdmittedReplay<'_>>) -> End {
-        let mut renderer = Renderer::new(self.sessions.octet_stream);
+        let mut renderer = Renderer::new(self.resources.octet_stream);
         let mut turn = ReplayTurn::default();
         let mut burst_bytes = 0;
         let mut last_item_at = Instant::now();
-        let mut flows_memory = self.sessions.budget.count(0);
+        let mut flows_memory = self.resources.budget.count(0);
         loop {
             if self.start != Start::Now && self.wait_for_demand(&mut turn).await.is_break() {
                 return End::Evicted;
@@ -277,7 +280,7 @@ impl Receiver {
                 _ => subscription.state().repeat.as_ref(),
             };
             let is_large = message.is_some_and(|message| message.payload.len() >= BURST_BYTES);
-            let _step = if is_large { self.sessions.wait_for_large_step().await } else { None };
+            let _step = if is_large { self.resources.wait_for_large_step().await } else { None };
             if let Some(replay) = &mut replay {
                 replay.handle_read();
             }
@@ -292,13 +295,13 @@ impl Receiver {
             };
             if item.is_some() {
                 last_item_at = Instant::now();
-            } else if self.sessions.budget.buffer_allowance() < 0 && last_item_at.elapsed() >= READERS_TIME {
+            } else if self.resources.budget.buffer_allowance() < 0 && last_item_at.elapsed() >= READERS_TIME {
                 // A buffer keeps its last message whatever the size. Those of quiet feeds would leave no room for others.
                 self.drop_large_buffer();
             }
             burst_bytes += self.advance(item, &subscription);
             if subscription.state().daemon.is_some() {
-                turn.handle_caught_up(self.sessions.clock.now());
+                turn.handle_caught_up(self.resources.clock.now());
             }
             flows_memory.set(subscription.state().flow_bytes);
             if burst_bytes >= BURST_BYTES {
@@ -312,7 +315,7 @@ impl Receiver {
     /// Gets back within the budget once the readers have had their turn. Stalled readers are closed first. If that is not
     /// enough, the feed drops its recent messages, and the readers that have not taken them read the history.
     async fn make_room(&self) {
-        let budget = &self.sessions.budget;
+        let budget = &self.resources.budget;
         budget.await_evictions().await;
         if budget.excess() > 0 {
             self.drop_large_buffer();
@@ -333,9 +336,9 @@ impl Receiver {
             if has_demand {
                 turn.handle_demand();
             } else {
-                turn.handle_unread(self.sessions.clock.now());
+                turn.handle_unread(self.resources.clock.now());
             }
-            if self.sessions.ends_turn(turn) {
+            if self.resources.ends_turn(turn) {
                 return ControlFlow::Break(());
             }
             if has_demand {
@@ -351,9 +354,9 @@ impl Receiver {
         let body_bytes = if let Some(Item::Message { body, .. }) = &item { body.bytes } else { 0 };
         let item = item.map(|item| (item, body_bytes));
         let mut buffer = self.state.buffer();
-        buffer.limit_growth(self.sessions.budget.buffer_allowance());
+        buffer.limit_growth(self.resources.budget.buffer_allowance());
         buffer.events.set_daemon(state.daemon);
-        let time = self.sessions.clock.time();
+        let time = self.resources.clock.time();
         buffer.set_current_until(state.current_until_unix_ms, time);
         buffer.advance(item, state.position.clone(), state.doubt, time)
     }
@@ -363,7 +366,7 @@ impl Receiver {
             Event::Message(message) => Some(self.render(&message, subscription, renderer)),
             Event::Gap { missed, topic } => Some(Item::Gap { missed, topic }),
             Event::Disconnected(_) | Event::Resumed => {
-                self.state.buffer().handle_resumption(self.sessions.clock.time());
+                self.state.buffer().handle_resumption(self.resources.clock.time());
                 None
             }
         }
@@ -381,7 +384,7 @@ impl Receiver {
             skips: envelope.skips(),
             serial: state.serial,
             is_repeat: state.repeat.is_some(),
-            body: renderer.message(message, id).counted_in(&self.sessions.budget),
+            body: renderer.message(message, id).counted_in(&self.resources.budget),
         }
     }
 }

@@ -17,9 +17,9 @@ use serde_json::json;
 use super::pages::Page;
 use super::state_headers;
 use crate::Sidecar;
-use crate::outbox::Outbox;
 use crate::problem::Problem;
 use crate::subscriptions::Permit;
+use crate::unwritten::UnwrittenBytes;
 
 pub(super) fn respond(
     sidecar: &Sidecar,
@@ -36,9 +36,9 @@ pub(super) fn respond(
     let members = json_line::to_string(&members);
     let head = format!(r#"{},"values":["#, members.trim_end_matches('}')).into_bytes();
     let own_memory = permit.own_memory.clone();
-    let outbox = Outbox::new(&sidecar.budget, &own_memory);
+    let unwritten = UnwrittenBytes::new(&sidecar.budget, &own_memory);
     let budget = Arc::clone(&sidecar.budget);
-    let list = List { head, pages, offset: 0, encoder: Encoder::default(), budget, outbox, _permit: permit };
+    let list = List { head, pages, offset: 0, encoder: Encoder::default(), budget, unwritten, _permit: permit };
     let body = Body::from_stream(sidecar.budget.sheddable_body(&own_memory, stream::unfold(Some(list), List::next)));
     Ok((state_headers(state), [(header::CONTENT_TYPE, "application/json")], body).into_response())
 }
@@ -52,7 +52,7 @@ struct List {
     offset: usize,
     encoder: Encoder,
     budget: Arc<Budget>,
-    outbox: Outbox,
+    unwritten: UnwrittenBytes,
     _permit: Permit,
 }
 
@@ -60,9 +60,9 @@ impl List {
     async fn next(list: Option<Self>) -> Option<(Result<Bytes, Infallible>, Option<Self>)> {
         let mut list = list?;
         list.budget.await_allocator().await;
-        list.outbox.ready().await;
+        list.unwritten.ready().await;
         let mut part = std::mem::take(&mut list.head);
-        let part_bytes = list.outbox.part_bytes();
+        let part_bytes = list.unwritten.part_bytes();
         while part.len() < part_bytes
             && let Some(page) = list.pages.front()
         {
@@ -82,6 +82,6 @@ impl List {
             part.extend(b"]}\n");
         }
         part.shrink_to_fit();
-        Some((Ok(list.outbox.push(part)), (!is_complete).then_some(list)))
+        Some((Ok(list.unwritten.push(part)), (!is_complete).then_some(list)))
     }
 }

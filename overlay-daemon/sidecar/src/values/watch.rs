@@ -25,12 +25,12 @@ use super::{READ_TIMEOUT, list, values};
 use crate::authorization::BearerToken;
 use crate::framing::{self, wants_lines};
 use crate::heartbeat::{Heartbeat, Waited, parse_interval};
-use crate::outbox::Outbox;
 use crate::parameters::IGNORED;
 use crate::pod_token::{Access, TokenGuard};
 use crate::problem::Problem;
 use crate::readiness::Member;
 use crate::subscriptions::Permit;
+use crate::unwritten::UnwrittenBytes;
 use crate::{Sidecar, memory, warning};
 
 /// Rendering so many bytes of values is a large step, since JSON can make them six times as long.
@@ -113,7 +113,7 @@ pub(crate) async fn list_or_watch(
         changes: Vec::new().into_iter(),
         budget: Arc::clone(&sidecar.budget),
         changes_memory: own_memory.count(0),
-        outbox: Outbox::new(&sidecar.budget, &own_memory),
+        unwritten: UnwrittenBytes::new(&sidecar.budget, &own_memory),
         heartbeat: Heartbeat::new(heartbeat, CancellationToken::clone(&sidecar.subscriptions.stopping)),
         has_heartbeat_events: heartbeat.is_some(),
         readiness: Member::new(Arc::clone(&sidecar.readiness), None),
@@ -149,7 +149,7 @@ struct Events {
     changes: std::vec::IntoIter<Change>,
     budget: Arc<Budget>,
     changes_memory: CountedBytes,
-    outbox: Outbox,
+    unwritten: UnwrittenBytes,
     heartbeat: Heartbeat,
     /// Only a client that has asked for heartbeats knows their type of event.
     has_heartbeat_events: bool,
@@ -172,7 +172,7 @@ impl Events {
                 return Some((Err(io::ErrorKind::ConnectionAborted.into()), self));
             }
         }
-        self.outbox.ready().await;
+        self.unwritten.ready().await;
         let mut part = Vec::with_capacity(512);
         if self.changes.as_slice().is_empty() {
             match self.wait().await {
@@ -203,7 +203,7 @@ impl Events {
             self.changes = Vec::new().into_iter();
             self.fail(&problem, &mut part);
         }
-        let part_bytes = self.outbox.part_bytes();
+        let part_bytes = self.unwritten.part_bytes();
         while part.len() < part_bytes
             && let Some(change) = self.changes.next()
         {
@@ -219,12 +219,12 @@ impl Events {
             }
         }
         self.count_unsent_changes();
-        Some((Ok(self.outbox.push(part)), self))
+        Some((Ok(self.unwritten.push(part)), self))
     }
 
     /// Waits for changes, or for the time of a heartbeat.
     async fn wait(&mut self) -> Waited<Result<Vec<Change>, ValueError>> {
-        let max_bytes = self.outbox.part_bytes();
+        let max_bytes = self.unwritten.part_bytes();
         match self.heartbeat.wait(self.watch.next_batch_of(max_bytes)).await {
             // A heartbeat says that the last state still holds. After a sleep of the machine, only a new read shows that.
             Waited::Quiet => self.watch.next_batch_of(max_bytes).now_or_never().map_or(Waited::Quiet, Waited::Ready),

@@ -8,7 +8,7 @@ use proptest::sample::{select, subsequence};
 use super::sim::{SIGNED_BY, Sim, UNIX_MS};
 use super::*;
 
-const NODE: &str = "spiffe://example.org/ns/a/overlaynode/mesh";
+const MESH: &str = "spiffe://example.org/ns/a/overlaynode/mesh";
 const PEER: &str = "spiffe://example.org/ns/a/overlaynode/mesh/pod/mesh-1";
 const TENANTS: [u128; 3] = [0, 5, 6];
 /// The tenants that the daemon carries.
@@ -47,8 +47,8 @@ fn cases() -> impl Strategy<Value = Case> {
     use Request::{Gossip, RenewPublish, RenewSubscribe, Sessions};
     let request = select(vec![Request::Publish, Request::Subscribe, Gossip, Sessions, RenewPublish, RenewSubscribe]);
     // Valid values are likely, so that most cases have one or two wrong ones.
-    let audience = prop_oneof![6 => Just(NODE), 1 => select(vec![PEER, "spiffe://example.org/ns/a/overlaynode/other"])];
-    let subject = select(vec!["local", "local", "local", NODE, NODE, PEER, "spiffe://example.org/ns/a/overlaynode/me"]);
+    let audience = prop_oneof![6 => Just(MESH), 1 => select(vec![PEER, "spiffe://example.org/ns/a/overlaynode/other"])];
+    let subject = select(vec!["local", "local", "local", MESH, MESH, PEER, "spiffe://example.org/ns/a/overlaynode/me"]);
     let times = (prop_oneof![6 => Just(-60), 1 => -7..7_i64], prop_oneof![6 => Just(60), 1 => -7..7_i64]);
     let patterns = || prop_oneof![2 => Just(vec!["*"]), 3 => subsequence(vec!["news", "news*", "log.*", "log"], 0..=3)];
     let allowed = (patterns(), patterns(), prop::bool::weighted(0.7));
@@ -81,8 +81,8 @@ fn cases() -> impl Strategy<Value = Case> {
 
 /// The expected status, written from the tables in docs/client-protocol.md alone.
 fn oracle(case: &Case) -> u16 {
-    let is_subject = if case.local { case.subject == "local" } else { case.subject == NODE || case.subject == PEER };
-    if case.audience != NODE || !is_subject || case.nbf > 5 || case.exp <= 0 {
+    let is_subject = if case.local { case.subject == "local" } else { case.subject == MESH || case.subject == PEER };
+    if case.audience != MESH || !is_subject || case.nbf > 5 || case.exp <= 0 {
         return 401;
     }
     let covers = |patterns: &[&str], topic: &str| {
@@ -146,8 +146,8 @@ fn unrestricted_grant(sim: &Sim, local: bool) -> Grant {
     let case = Case {
         request: Request::Publish,
         local,
-        audience: NODE,
-        subject: if local { "local" } else { NODE },
+        audience: MESH,
+        subject: if local { "local" } else { MESH },
         tenants: TENANTS.to_vec(),
         publish: vec!["*"],
         subscribe: vec!["*"],

@@ -80,7 +80,7 @@ impl Context {
         self.time.unix_ms < description.promised_until_ms()
     }
 
-    /// Whether this daemon and its peers can all answer a roll call, and no copy is about to leave with one of them.
+    /// Whether this daemon and its peers can all answer a bulk census, and no copy is about to leave with one of them.
     pub(super) fn is_settled(&self, tenant: TenantId) -> bool {
         !self.is_draining && self.peer_streams.are_settled(tenant)
     }

@@ -112,10 +112,10 @@ impl PeerStreams {
         self.staying(tenant).len() >= self.configured.count
     }
 
-    /// Whether a tenant's peer streams lead to exactly the configured peers, and every peer stays and answers roll
-    /// calls.
+    /// Whether a tenant's peer streams lead to exactly the configured peers, and every peer stays and answers bulk
+    /// censuses.
     ///
-    /// A roll call can show a loss only if the peer streams are settled.
+    /// A bulk census can show a loss only if the peer streams are settled.
     ///
     /// This check is stricter than [`Self::reaches_all_peers`], where the open stream of a former peer can hide that a
     /// configured peer is missing.

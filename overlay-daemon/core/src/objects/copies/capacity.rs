@@ -1,7 +1,7 @@
 //! Memory and disk are limited, so a new object may have to evict others.
 //!
-//! Caches and spare objects are evicted, the least recently used first. A copy stays if it is kept and not spare, if it
-//! is being fetched or read, or if it is a cache that awaits its audit. Nothing is evicted for an object that would
+//! Cached and spare objects are evicted, the least recently used first. A copy stays if it is kept and not spare, if it
+//! is being fetched or read, or if it awaits its keeper check. Nothing is evicted for an object that would
 //! exceed the limits anyway.
 
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use crate::objects::model::key::ObjectKey;
 /// objects may be removed, long before any expires.
 const MIN_RETRY_MS: u64 = 1_000;
 const MAX_RETRY_MS: u64 = 30_000;
-/// A cache that peers fetch stays for this long after its last use.
+/// A cached copy that peers fetch stays for this long after its last use.
 const CACHE_READ_MS: u64 = 2_000;
 /// A spare object stays for this long after a peer has passed a piece of it through. A client may pause as long.
 const PASS_THROUGH_READ_MS: u64 = 60_000;
@@ -248,8 +248,8 @@ impl Copies {
         }
         let now = cx.time.now;
         let is_fetched_by_peer = !copy.readers.is_empty();
-        if copy.role == Role::Cache {
-            // A cache's readers can turn to a keeper, so it waits for them only while they make progress.
+        if copy.role == Role::Cached {
+            // The readers of a cached copy can turn to a keeper, so it waits for them only while they make progress.
             return !is_fetched_by_peer || now.since(copy.used_at) >= CACHE_READ_MS;
         }
         // The readers of any other copy may have nobody else to turn to.

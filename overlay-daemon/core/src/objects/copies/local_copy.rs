@@ -24,8 +24,8 @@ pub(in crate::objects) struct LocalCopy {
     pub(in crate::objects) readers: BTreeSet<StreamId>,
     /// The peers that only pass its pieces through, and when each last requested one.
     pub(in crate::objects) pass_through_readers: BTreeMap<StreamId, Millis>,
-    /// For a cache, when a keeper was last known to exist.
-    pub(in crate::objects) audited_at: Option<Millis>,
+    /// For a cached copy, when a keeper was last known to exist.
+    pub(in crate::objects) keeper_seen_at: Option<Millis>,
     pub(super) tree: Tree,
     pub(super) body: Body,
     /// When a piece was last read or written.
@@ -37,16 +37,16 @@ pub(in crate::objects) struct LocalCopy {
 }
 
 impl LocalCopy {
-    /// A whole cache.
+    /// A whole cached copy.
     pub(super) fn new(description: Description, tree: Tree, body: Body, now: Millis) -> Self {
         Self {
             description,
-            role: Role::Cache,
+            role: Role::Cached,
             fetch: None,
             is_provisional: false,
             readers: BTreeSet::new(),
             pass_through_readers: BTreeMap::new(),
-            audited_at: None,
+            keeper_seen_at: None,
             tree,
             body,
             used_at: now,

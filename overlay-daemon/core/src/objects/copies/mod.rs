@@ -32,8 +32,8 @@ use super::model::key::ObjectKey;
 
 /// How many pieces one step of the scrub verifies.
 const SCRUB_PIECES: u32 = 64;
-/// An unused cache may expire for this long after an audit has found a keeper.
-const AUDIT_VALID_MS: u64 = 2_000;
+/// An unused cached copy may expire for this long after a keeper check has found a keeper.
+const KEEPER_CHECK_VALID_MS: u64 = 2_000;
 
 /// The result of an upload.
 pub(super) struct Uploaded {
@@ -124,7 +124,7 @@ impl Copies {
             lease.claim.need = Need::Named;
         }
         copy.role =
-            if state.is_keeper { Role::lone_keeper(now.after(RECONNECT_WAIT_MS)) } else { Role::UnauditedCache };
+            if state.is_keeper { Role::lone_keeper(now.after(RECONNECT_WAIT_MS)) } else { Role::AwaitsKeeperCheck };
         copy.saved = Some(state);
         copy.unscrubbed = layout.pieces();
         self.insert(ObjectKey { tenant, name: layout.name }, copy);
@@ -138,7 +138,7 @@ impl Copies {
         }
     }
 
-    /// Adds a cache that has no piece yet, and is to be fetched.
+    /// Adds a cached copy that has no piece yet, and is to be fetched.
     pub(super) fn add_empty(
         &mut self,
         cx: &mut Context,
@@ -307,21 +307,21 @@ impl Copies {
         cx.peer_streams.broadcast(key.tenant, &ObjectRecord::Gone(key.name));
     }
 
-    /// Drops the objects whose lifetime is over, those whose `put` was abandoned, and caches that nobody has read for
-    /// their time. Such a cache may be the last copy, so it is audited first.
+    /// Drops the objects whose lifetime is over, those whose `put` was abandoned, and cached copies that nobody has read for
+    /// their time. Such a copy may be the last one, so a keeper check comes first.
     pub(super) fn expire(&mut self, cx: &mut Context) {
         let now = cx.time.now;
         let mut expired = Vec::new();
         for (key, copy) in &mut self.copies {
             let is_pinned = self.pinned.contains(key);
             let is_abandoned = copy.is_provisional && !is_pinned;
-            let is_cache = copy.role == Role::Cache && copy.is_whole();
-            let is_unused_cache = is_cache && !is_pinned && now.since(copy.used_at) >= cx.limits.ttl_ms;
-            let is_audited = copy.audited_at.is_some_and(|at| now.since(at) < AUDIT_VALID_MS);
-            if is_lifetime_over(cx, &copy.description) || is_abandoned || (is_unused_cache && is_audited) {
+            let is_cached = copy.role == Role::Cached && copy.is_whole();
+            let is_unused = is_cached && !is_pinned && now.since(copy.used_at) >= cx.limits.ttl_ms;
+            let has_keeper = copy.keeper_seen_at.is_some_and(|at| now.since(at) < KEEPER_CHECK_VALID_MS);
+            if is_lifetime_over(cx, &copy.description) || is_abandoned || (is_unused && has_keeper) {
                 expired.push(*key);
-            } else if is_unused_cache {
-                copy.role = Role::UnauditedCache;
+            } else if is_unused {
+                copy.role = Role::AwaitsKeeperCheck;
             }
         }
         for key in expired {

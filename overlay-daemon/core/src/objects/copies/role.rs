@@ -1,17 +1,17 @@
 //! No daemon knows all copies of an object. So each copy has a role of its own, which says whether the daemon may drop
-//! it, and which peer is its *partner*: the other of the two keepers. `keepers` and `audit` change the roles:
+//! it, and which peer is its *partner*: the other of the two keepers. `keepers` and `keeper_check` change the roles:
 //!
 //! | From | When | To |
 //! | --- | --- | --- |
 //! | any | a client puts the object | `LoneKeeper`, which first asks its former partner |
-//! | `Cache` | a peer stream ends, the daemon starts, or the cache is about to expire | `UnauditedCache` |
-//! | `UnauditedCache` | a keeper answers the audit | `Cache` |
-//! | `UnauditedCache` | no keeper answers it | `LoneKeeper` |
+//! | `Cached` | a peer stream ends, the daemon starts, or the copy is about to expire | `AwaitsKeeperCheck` |
+//! | `AwaitsKeeperCheck` | a keeper answers the keeper check | `Cached` |
+//! | `AwaitsKeeperCheck` | no keeper answers it | `LoneKeeper` |
 //! | any but `PairedKeeper` | a peer sends Keep. The answer Kept follows once the copy is whole | `PairedKeeper` |
 //! | `LoneKeeper` | a peer sends Kept | `PairedKeeper` |
 //! | `PairedKeeper` | the partner drains or drops its copy, or its stream ends | `LoneKeeper` |
 //! | `PairedKeeper` | the partner shares this node, and a peer on another node appears | `LoneKeeper` |
-//! | either keeper | the partner, or the peer that was asked to be it, sends Release | `Cache` |
+//! | either keeper | the partner, or the peer that was asked to be it, sends Release | `Cached` |
 
 use std::collections::BTreeSet;
 
@@ -30,9 +30,9 @@ pub(in crate::objects) const RECONNECT_WAIT_MS: u64 = 1_500;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::objects) enum Role {
     /// The copy may be evicted.
-    Cache,
-    /// The copy may be the last one, so it stays until an audit has shown that a keeper exists.
-    UnauditedCache,
+    Cached,
+    /// The copy may be the last one, so it stays until a keeper check has shown that a keeper exists.
+    AwaitsKeeperCheck,
     /// This daemon keeps the object, and looks for a partner.
     LoneKeeper(PartnerSearch),
     /// This daemon keeps the object together with the peer on this stream.
@@ -76,7 +76,7 @@ impl Role {
         match self {
             Self::PairedKeeper(partner) => Some(*partner),
             Self::LoneKeeper(search) => search.asked,
-            Self::Cache | Self::UnauditedCache => None,
+            Self::Cached | Self::AwaitsKeeperCheck => None,
         }
     }
 }

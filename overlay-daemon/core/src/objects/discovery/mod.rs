@@ -4,8 +4,8 @@
 //! | --- | --- | --- |
 //! | `search` | the daemons within some hops, about one object | the way to the nearest copy |
 //! | `census` | every daemon, about one object | how many say yes, and whether all have answered |
-//! | `roll_call` | every daemon, about a list of objects | which of them no daemon has |
+//! | `bulk_census` | every daemon, about a list of objects | which of them no daemon has |
 
 pub(super) mod search;
 pub(super) mod census;
-pub(super) mod roll_call;
+pub(super) mod bulk_census;

@@ -4,10 +4,10 @@
 //! | --- | --- |
 //! | `lookup` | Finds an object, or proves that the mesh lacks it |
 //! | `upload` | Holds the bytes of a `put` until they are verified |
-//! | `client` | The stages of one request |
-//! | `clients` | All open requests, and their limit |
+//! | `request` | The stages of one request |
+//! | `open_requests` | All open requests, and their limit |
 
 mod lookup;
 mod upload;
-mod client;
-pub(super) mod clients;
+mod request;
+pub(super) mod open_requests;

@@ -1,5 +1,5 @@
 //! The open streams of clients. Each can hold space and pin an object, so their number is bounded, and whichever way
-//! one ends, it frees what it holds. `client` has the steps of a single request.
+//! one ends, it frees what it holds. `request` has the steps of a single request.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,8 @@ use overlay_protocol::identity::TenantId;
 use overlay_protocol::object::{Holding, ObjectRecord, WINDOW_PIECES};
 use overlay_protocol::status::{Refusal, Rejection};
 
-use super::client::{Client, Goal, Stage, Step, StepOutcome};
 use super::lookup::{Lookup, unavailable};
+use super::request::{Goal, Request, Stage, Step, StepOutcome};
 use super::upload::{Lifetime, Upload, check_ttl};
 use crate::objects::context::STOPPING;
 use crate::objects::copies::role::Role;
@@ -24,11 +24,11 @@ const MAX_CLIENTS: usize = 256;
 const TOO_MANY: Rejection = unavailable("the daemon serves 256 requests for objects already: send fewer at a time");
 
 #[derive(Debug, Default)]
-pub(in crate::objects) struct Clients {
-    streams: BTreeMap<StreamId, Client>,
+pub(in crate::objects) struct OpenRequests {
+    streams: BTreeMap<StreamId, Request>,
 }
 
-impl Clients {
+impl OpenRequests {
     pub(in crate::objects) fn is_empty(&self) -> bool {
         self.streams.is_empty()
     }
@@ -77,7 +77,7 @@ impl Clients {
             // The engine handles peer streams itself.
             Purpose::PeerStream { .. } => return Ok(()),
         };
-        self.streams.insert(id, Client::new(id, tenant, stage, now));
+        self.streams.insert(id, Request::new(id, tenant, stage, now));
         Ok(())
     }
 
@@ -88,8 +88,8 @@ impl Clients {
     }
 
     pub(in crate::objects) fn handle_record(&mut self, state: &mut State, id: StreamId, payload: Bytes) {
-        let Some(client) = self.streams.get_mut(&id) else { return };
-        let step = client.handle_record(state, ObjectRecord::decode(payload));
+        let Some(request) = self.streams.get_mut(&id) else { return };
+        let step = request.handle_record(state, ObjectRecord::decode(payload));
         self.end_if_last(state, id, step);
     }
 
@@ -101,8 +101,8 @@ impl Clients {
         index: u32,
         piece: &ObjectRecord,
     ) {
-        for client in self.streams.values_mut() {
-            client.handle_passing_piece(state, key, index, piece);
+        for request in self.streams.values_mut() {
+            request.handle_passing_piece(state, key, index, piece);
         }
     }
 
@@ -110,8 +110,8 @@ impl Clients {
     pub(in crate::objects) fn advance(&mut self, state: &mut State) {
         let ids: Vec<StreamId> = self.streams.keys().copied().collect();
         for id in ids {
-            let Some(client) = self.streams.get_mut(&id) else { continue };
-            let step = client.advance(state);
+            let Some(request) = self.streams.get_mut(&id) else { continue };
+            let step = request.advance(state);
             self.end_if_last(state, id, step);
         }
         self.update_pins(state);
@@ -128,13 +128,13 @@ impl Clients {
     }
 
     fn remove(&mut self, state: &mut State, id: StreamId) {
-        if let Some(mut client) = self.streams.remove(&id) {
-            client.close(state);
+        if let Some(mut request) = self.streams.remove(&id) {
+            request.close(state);
         }
     }
 
     fn update_pins(&self, state: &mut State) {
-        let pinned = self.streams.values().filter_map(Client::pinned_key).collect();
+        let pinned = self.streams.values().filter_map(Request::pinned_key).collect();
         state.copies.set_pinned(pinned);
     }
 }

@@ -122,7 +122,7 @@ pub(super) type Step = Result<StepOutcome, Refusal>;
 
 /// The stream of one request.
 #[derive(Debug)]
-pub(super) struct Client {
+pub(super) struct Request {
     id: StreamId,
     tenant: TenantId,
     stage: Stage,
@@ -130,7 +130,7 @@ pub(super) struct Client {
     active_at: Millis,
 }
 
-impl Client {
+impl Request {
     pub(super) fn new(id: StreamId, tenant: TenantId, stage: Stage, now: Millis) -> Self {
         Self { id, tenant, stage, active_at: now }
     }

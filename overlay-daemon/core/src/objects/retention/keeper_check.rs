@@ -1,6 +1,6 @@
-//! Both keepers of an object may fail together, and a cache is then its last copy. So a cache is *audited* after a peer
-//! stream has ended, after the daemon's start, and before it expires: a census looks for a keeper, first among the
-//! peers and then in the whole mesh. If it finds none, this daemon becomes a keeper.
+//! Both keepers of an object may fail together, and a cached copy is then the last one. So a daemon checks that a cached
+//! object still has a keeper: after a peer stream has ended, after the daemon's start, and before the copy expires. A census
+//! asks the peers, and then the whole mesh. If it finds no keeper, this daemon becomes one.
 
 use std::collections::BTreeMap;
 
@@ -12,30 +12,30 @@ use crate::objects::discovery::search::PEERS_ONLY;
 use crate::objects::model::key::ObjectKey;
 use crate::objects::state::State;
 
-/// How many caches are audited at a time. The others wait.
-const MAX_AUDITS: usize = 32;
+/// How many objects are checked at a time. The others wait.
+const MAX_CHECKS: usize = 32;
 
-/// The census that an audit waits for.
+/// The census that a keeper check waits for.
 #[derive(Clone, Copy, Debug)]
-struct Audit {
+struct KeeperCheck {
     census: CensusId,
     subject: Subject,
 }
 
-impl Audit {
+impl KeeperCheck {
     fn begin(state: &mut State, key: ObjectKey, subject: Subject) -> Self {
         let census = state.censuses.begin(&mut state.cx, Question { key, subject }, OwnAnswer::No);
         Self { census, subject }
     }
 
-    /// Acts on what the census has found. Returns how the audit goes on, or None if it is over.
+    /// Acts on what the census has found. Returns how the keeper check goes on, or None if it is over.
     fn advance(self, state: &mut State, key: ObjectKey) -> Option<Self> {
-        let copy = state.copies.get_mut(key).filter(|copy| copy.role == Role::UnauditedCache)?;
+        let copy = state.copies.get_mut(key).filter(|copy| copy.role == Role::AwaitsKeeperCheck)?;
         let now = state.cx.time.now;
         let keepers = state.censuses.poll_result(self.census);
         if keepers.found > 0 {
-            copy.role = Role::Cache;
-            copy.audited_at = Some(now);
+            copy.role = Role::Cached;
+            copy.keeper_seen_at = Some(now);
             return None;
         }
         if keepers.state == Counted::Pending {
@@ -51,44 +51,45 @@ impl Audit {
     }
 }
 
-/// The audits that are under way.
+/// The keeper checks that are under way.
 #[derive(Debug, Default)]
-pub(in crate::objects) struct Audits {
-    running: BTreeMap<ObjectKey, Audit>,
+pub(in crate::objects) struct KeeperChecks {
+    running: BTreeMap<ObjectKey, KeeperCheck>,
 }
 
-impl Audits {
-    /// Has all caches audited anew. A peer stream has ended, so a keeper that has answered before may be gone.
+impl KeeperChecks {
+    /// Checks all cached objects again. A peer stream has ended, so a keeper that has answered before may be gone.
     pub(in crate::objects) fn restart(&mut self, state: &mut State) {
         self.running.clear();
         for (_, copy) in state.copies.iter_mut() {
-            if copy.role == Role::Cache {
-                copy.role = Role::UnauditedCache;
+            if copy.role == Role::Cached {
+                copy.role = Role::AwaitsKeeperCheck;
             }
         }
     }
 
     pub(in crate::objects) fn advance(&mut self, state: &mut State) {
-        for (key, audit) in std::mem::take(&mut self.running) {
-            if let Some(audit) = audit.advance(state, key) {
-                self.running.insert(key, audit);
+        for (key, check) in std::mem::take(&mut self.running) {
+            if let Some(check) = check.advance(state, key) {
+                self.running.insert(key, check);
             }
         }
         if !state.cx.is_draining {
-            self.begin_due_audits(state);
+            self.begin_due_checks(state);
         }
     }
 
-    fn begin_due_audits(&mut self, state: &mut State) {
+    fn begin_due_checks(&mut self, state: &mut State) {
         let due = state.copies.matching(|key, copy| {
-            let is_waiting = copy.role == Role::UnauditedCache && copy.is_whole() && !self.running.contains_key(&key);
-            // A daemon that is cut off would find no keeper, so it holds its caches until it has a peer stream again.
+            let is_waiting =
+                copy.role == Role::AwaitsKeeperCheck && copy.is_whole() && !self.running.contains_key(&key);
+            // A daemon that is cut off would find no keeper, so it holds its copies until it has a peer stream again.
             is_waiting && !state.cx.peer_streams.is_cut_off(key.tenant)
         });
-        let free_slots = MAX_AUDITS - self.running.len();
+        let free_slots = MAX_CHECKS - self.running.len();
         for key in due.into_iter().take(free_slots) {
-            let audit = Audit::begin(state, key, Subject::NearbyKeeper);
-            self.running.insert(key, audit);
+            let check = KeeperCheck::begin(state, key, Subject::NearbyKeeper);
+            self.running.insert(key, check);
         }
     }
 }

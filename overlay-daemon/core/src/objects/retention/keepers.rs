@@ -7,7 +7,7 @@
 //! | Answer | Meaning | The keeper then |
 //! | --- | --- | --- |
 //! | Kept | The peer has a whole copy now, and keeps it. | is paired with it |
-//! | Release | The peer keeps the object with another partner already. | becomes a cache |
+//! | Release | The peer keeps the object with another partner already. | only caches it |
 //! | Busy | The peer fetches too many objects, or is about to pair with another. | asks it again soon |
 //! | Refuse | The peer drains, or has no capacity. | asks the next peer |
 //!
@@ -61,7 +61,7 @@ pub(in crate::objects) fn handle_put(state: &mut State, key: ObjectKey) {
 /// A fetched copy has become whole.
 pub(in crate::objects) fn handle_whole(state: &mut State, key: ObjectKey) {
     state.cx.peer_streams.broadcast(key.tenant, &ObjectRecord::Done(key.name));
-    confirm_to_partner(state, key, Role::Cache);
+    confirm_to_partner(state, key, Role::Cached);
 }
 
 /// Asks peers to keep the objects that lack their second keeper.
@@ -241,8 +241,11 @@ fn become_partner(state: &mut State, stream: StreamId, key: ObjectKey, peer_desc
     {
         state.cx.peer_streams.send(stream, &ObjectRecord::Lease(key.name, lease));
     }
-    let role_if_unsaved =
-        if copy.role.is_keeper() { Role::lone_keeper(state.cx.time.now.after(ANSWER_TIMEOUT_MS)) } else { Role::Cache };
+    let role_if_unsaved = if copy.role.is_keeper() {
+        Role::lone_keeper(state.cx.time.now.after(ANSWER_TIMEOUT_MS))
+    } else {
+        Role::Cached
+    };
     copy.role = Role::PairedKeeper(stream);
     confirm_to_partner(state, key, role_if_unsaved);
 }
@@ -264,7 +267,7 @@ fn confirm_to_partner(state: &mut State, key: ObjectKey, role_if_unsaved: Role) 
 /// A peer says that it keeps a whole copy together with this daemon. It is corrected if that is not so any more.
 pub(in crate::objects) fn handle_kept(state: &mut State, stream: StreamId, key: ObjectKey) {
     match state.copies.get(key).map(|copy| &copy.role) {
-        None | Some(Role::Cache | Role::UnauditedCache) => {
+        None | Some(Role::Cached | Role::AwaitsKeeperCheck) => {
             state.cx.peer_streams.send(stream, &ObjectRecord::Refuse(key.name))
         }
         Some(Role::PairedKeeper(partner)) if *partner != stream => {
@@ -292,9 +295,9 @@ pub(in crate::objects) fn handle_release(state: &mut State, stream: StreamId, ke
     if copy.role.partner() != Some(stream) {
         return;
     }
-    copy.role = Role::Cache;
+    copy.role = Role::Cached;
     copy.is_provisional = false;
-    copy.audited_at = Some(state.cx.time.now);
+    copy.keeper_seen_at = Some(state.cx.time.now);
     state.copies.save(&mut state.cx, key);
     release_leaving_peers(state, key);
 }

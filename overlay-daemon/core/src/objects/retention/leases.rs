@@ -14,7 +14,7 @@
 //!
 //! Partners tell each other of each step, since one of them may never see a version of the value. An object is *spare*
 //! once its claim is released, no value here names it, and the lifetime from `put` and `extend` is over. It may then be
-//! evicted like a cache.
+//! evicted like a cached copy.
 
 use overlay_protocol::object::{LEASE_MS, Lease, Need, ObjectRecord, Subject};
 

@@ -10,17 +10,17 @@
 //! | a copy was dropped | the daemon that had it, for that object |
 //! | a value has arrived | each daemon whose incarnation is below those of its peers, for its object |
 //!
-//! Suspects are looked for in rounds of roll calls, until they are found or no value names them. An object is lost if
-//! two complete roll calls in a row have missed it. One is not enough: B may answer that it has no copy, and A may then
+//! Suspects are looked for in rounds of bulk censuses, until they are found or no value names them. An object is lost if
+//! two complete bulk censuses in a row have missed it. One is not enough: B may answer that it has no copy, and A may then
 //! hand its copy to B before it answers the same.
 
 use std::collections::BTreeMap;
 
 use overlay_protocol::identity::Incarnation;
-use overlay_protocol::object::{CensusId, MAX_CALLED};
+use overlay_protocol::object::{CensusId, MAX_BULK_NAMES};
 use overlay_protocol::time::Millis;
 
-use crate::objects::discovery::roll_call::{Roll, RollCallResult};
+use crate::objects::discovery::bulk_census::{BulkCensusResult, ObjectList};
 use crate::objects::model::events::Naming;
 use crate::objects::model::key::ObjectKey;
 use crate::objects::state::State;
@@ -28,22 +28,22 @@ use crate::objects::state::State;
 /// The pause before a round. Suspects gather meanwhile.
 const PAUSE_MS: u64 = 1_000;
 
-/// A roll call that is under way.
+/// A bulk census that is under way.
 #[derive(Debug)]
 struct PendingCall {
     id: CensusId,
     suspects: Vec<Naming>,
 }
 
-/// Looks for the suspects, one roll call at a time.
+/// Looks for the suspects, one bulk census at a time.
 #[derive(Debug)]
 pub(in crate::objects) struct LossDetector {
     daemon: Incarnation,
     next_round_at: Option<Millis>,
     /// The suspects of this round that have not been called yet, sorted by tenant.
     queue: Vec<Naming>,
-    call: Option<PendingCall>,
-    /// The suspects that a complete roll call of this round has missed.
+    census: Option<PendingCall>,
+    /// The suspects that a complete bulk census of this round has missed.
     missed: BTreeMap<ObjectKey, Naming>,
     /// Those that the previous round has missed.
     missed_before: BTreeMap<ObjectKey, Naming>,
@@ -55,7 +55,7 @@ impl LossDetector {
             daemon,
             next_round_at: None,
             queue: Vec::new(),
-            call: None,
+            census: None,
             missed: BTreeMap::new(),
             missed_before: BTreeMap::new(),
         }
@@ -71,18 +71,18 @@ impl LossDetector {
         }
     }
 
-    /// Goes on with the roll calls. Returns the objects that are lost. They stay suspects for as long as a value names
+    /// Goes on with the bulk censuses. Returns the objects that are lost. They stay suspects for as long as a value names
     /// them.
     pub(in crate::objects) fn advance(&mut self, state: &mut State) -> Vec<Naming> {
-        if self.call.is_none() {
+        if self.census.is_none() {
             self.begin_round_if_due(state);
             self.call_next(state);
         }
         let mut lost = Vec::new();
-        while let Some(call) = &mut self.call {
-            let Some(result) = state.roll_calls.poll_result(call.id) else { break };
-            let suspects = std::mem::take(&mut call.suspects);
-            self.call = None;
+        while let Some(census) = &mut self.census {
+            let Some(result) = state.bulk_censuses.poll_result(census.id) else { break };
+            let suspects = std::mem::take(&mut census.suspects);
+            self.census = None;
             let newly_lost = self.judge(state, suspects, &result);
             lost.extend(newly_lost);
             self.call_next(state);
@@ -110,18 +110,18 @@ impl LossDetector {
         self.queue = not_here.filter_map(|key| cx.named.latest_naming(key)).collect();
     }
 
-    /// Begins the roll call for the next suspects of one tenant. If it could not be complete, they wait for a later
+    /// Begins the bulk census for the next suspects of one tenant. If it could not be complete, they wait for a later
     /// round.
     fn call_next(&mut self, state: &mut State) {
-        let State { cx, copies, roll_calls, .. } = state;
+        let State { cx, copies, bulk_censuses, .. } = state;
         while let Some(&Naming { tenant, .. }) = self.queue.last() {
             let of_tenant = self.queue.iter().rev().take_while(|suspect| suspect.tenant == tenant);
-            let count = of_tenant.take(MAX_CALLED).count();
+            let count = of_tenant.take(MAX_BULK_NAMES).count();
             let suspects = self.queue.split_off(self.queue.len() - count);
             if cx.is_settled(tenant) {
                 let names = suspects.iter().map(|suspect| suspect.name).collect();
-                let id = roll_calls.begin(cx, copies, Roll { tenant, names });
-                self.call = Some(PendingCall { id, suspects });
+                let id = bulk_censuses.begin(cx, copies, ObjectList { tenant, names });
+                self.census = Some(PendingCall { id, suspects });
                 return;
             }
             for suspect in suspects {
@@ -130,8 +130,8 @@ impl LossDetector {
         }
     }
 
-    /// Notes the suspects that a roll call has not found. Returns those that are lost.
-    fn judge(&mut self, state: &mut State, suspects: Vec<Naming>, result: &RollCallResult) -> Vec<Naming> {
+    /// Notes the suspects that a bulk census has not found. Returns those that are lost.
+    fn judge(&mut self, state: &mut State, suspects: Vec<Naming>, result: &BulkCensusResult) -> Vec<Naming> {
         let mut lost = Vec::new();
         for suspect in suspects {
             if result.found.contains(&suspect.name) {

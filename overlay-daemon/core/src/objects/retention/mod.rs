@@ -4,10 +4,10 @@
 //! | --- | --- |
 //! | `leases` | Keeps the object of a value for as long as the value exists |
 //! | `keepers` | Pairs two keepers, and replaces one that is gone |
-//! | `audit` | Makes this daemon a keeper if it has the last copy |
+//! | `keeper_check` | Makes this daemon a keeper if it has the last copy |
 //! | `losses` | Finds the values whose objects no daemon has any more |
 
 pub(super) mod leases;
 pub(super) mod keepers;
-pub(super) mod audit;
+pub(super) mod keeper_check;
 pub(super) mod losses;

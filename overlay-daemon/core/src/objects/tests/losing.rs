@@ -181,10 +181,10 @@ fn an_object_that_is_out_of_reach_is_unavailable_and_not_lost() {
 }
 
 #[test]
-fn one_roll_call_that_misses_an_object_is_not_believed() {
+fn one_bulk_census_that_misses_an_object_is_not_believed() {
     let (mut mesh, name) = with_value(Shape::mesh(3), LIMITS);
     let asker = mesh.non_keeper(name);
-    // All answers to the first roll call say that nobody has the object.
+    // All answers to the first bulk census say that nobody has the object.
     let mut first_call = None;
     mesh.tamper = Some(Box::new(move |_, record| {
         let ObjectRecord::Present(call, ..) = record else { return at_once(record) };
@@ -205,7 +205,7 @@ fn thousands_of_values_cost_a_few_records_after_a_fault_and_none_otherwise() {
     let calls = Rc::new(Cell::new(0));
     let counter = Rc::clone(&calls);
     mesh.tamper = Some(Box::new(move |_, record| {
-        if matches!(record, ObjectRecord::RollCall(..)) {
+        if matches!(record, ObjectRecord::BulkCensus(..)) {
             counter.set(counter.get() + 1);
         }
         at_once(record)

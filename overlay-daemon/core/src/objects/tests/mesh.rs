@@ -1,5 +1,5 @@
 //! Most decisions about objects involve several daemons, so the tests run whole meshes of engines in virtual time. The
-//! mesh stands in for the nodes: it opens peer streams, carries records with a delay, and plays the clients.
+//! mesh stands in for each `Daemon`: it opens peer streams, carries records with a delay, and plays the clients.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;

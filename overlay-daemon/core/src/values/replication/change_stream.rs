@@ -1,11 +1,11 @@
 //! Answers one comparison of a peer: first with the entries in which the two tables differ, and then with every change.
 //!
-//! At most `WINDOW` records may be unacknowledged. A feed never resends: if the peer misses a number, it sends another
-//! comparison, and a new feed replaces this one.
+//! At most `WINDOW` records may be unacknowledged. A change stream never resends: if the peer misses a number, it sends another
+//! comparison, and a new change stream replaces this one.
 //!
-//! A queue for each peer would grow without bound behind a slow link. So a feed only has a position in each of three
+//! A queue for each peer would grow without bound behind a slow link. So a change stream only has a position in each of three
 //! sequences: the entries, the notes and the write counts. Each change gets the next position of its sequence, and the
-//! last position is the *head*. The feed sends the sequences in that order. A peer that gets a note or a count
+//! last position is the *head*. The change stream sends the sequences in that order. A peer that gets a note or a count
 //! therefore has all entries that came before it.
 
 use std::collections::VecDeque;
@@ -65,7 +65,7 @@ pub(crate) struct OwnStatus {
     pub(crate) purge: PurgeAgreement,
 }
 
-/// A moment at which the feed had sent everything. Once the peer acknowledges record `number`, it has everything up to
+/// A moment at which the change stream had sent everything. Once the peer acknowledges record `number`, it has everything up to
 /// these positions.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Checkpoint {
@@ -95,7 +95,7 @@ impl Difference {
 }
 
 #[derive(Debug)]
-pub(crate) struct Feed {
+pub(crate) struct ChangeStream {
     /// The position in each sequence up to which the peer has, or has been sent, everything.
     entries_position: u64,
     notes_position: u64,
@@ -117,10 +117,10 @@ pub(crate) struct Feed {
     ack_requested_position: u64,
 }
 
-impl Feed {
-    /// Starts a feed. The peer has chosen `first_number`, so that it can tell these records from an earlier feed's.
+impl ChangeStream {
+    /// Starts a change stream. The peer has chosen `first_number`, so that it can tell these records from an earlier change stream's.
     ///
-    /// `acknowledged` is the peer's last checkpoint in an earlier feed. Notes are not compared, so they go on from
+    /// `acknowledged` is the peer's last checkpoint in an earlier change stream. Notes are not compared, so they go on from
     /// there. Write counts are not compared either, and are all sent again.
     pub(crate) fn new(
         first_number: u64,
@@ -146,7 +146,7 @@ impl Feed {
 
     /// Handles the acknowledgement of all records up to `number`. Returns the last checkpoint among them.
     pub(crate) fn handle_ack(&mut self, number: u64) -> Option<Checkpoint> {
-        // The number was acknowledged before, or belongs to no record of this feed.
+        // The number was acknowledged before, or belongs to no record of this change stream.
         if !(self.first_unacknowledged..self.next_number).contains(&number) {
             return None;
         }
@@ -162,7 +162,7 @@ impl Feed {
         self.offer.handle_want(want);
     }
 
-    /// Makes the feed offer the unsent entries up to the store's `head`, because the peer may get them elsewhere first.
+    /// Makes the change stream offer the unsent entries up to the store's `head`, because the peer may get them elsewhere first.
     pub(crate) fn offer_until(&mut self, head: u64) {
         self.offers_until = head;
     }
@@ -182,13 +182,13 @@ impl Feed {
         }
     }
 
-    /// Makes the feed report the status again, even if that has not changed. The replica calls this after its clock has
+    /// Makes the change stream report the status again, even if that has not changed. The replica calls this after its clock has
     /// jumped, so that the peer gets a record with the new time.
     pub(crate) fn repeat_status(&mut self) {
         self.reported = None;
     }
 
-    /// The next record, which the caller must send. None if there is no news, or if the feed waits for the peer.
+    /// The next record, which the caller must send. None if there is no news, or if the change stream waits for the peer.
     pub(crate) fn poll(&mut self, outgoing: Outgoing<'_>) -> Option<Bytes> {
         if self.next_number - self.first_unacknowledged >= WINDOW || self.offer.awaits_answer() {
             return None;

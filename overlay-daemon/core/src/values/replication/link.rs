@@ -10,7 +10,7 @@ use bytes::Bytes;
 use overlay_protocol::identity::TenantId;
 use overlay_protocol::time::Millis;
 
-use super::feed::Outgoing;
+use super::change_stream::Outgoing;
 use super::inbound::Inbound;
 use super::outbound::Outbound;
 use crate::gossip::{LinkId, LinkOutboxes};

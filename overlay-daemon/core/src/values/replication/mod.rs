@@ -4,7 +4,7 @@
 //! exchange is:
 //!
 //! 1. A daemon sends a *comparison*, which has the digests of its table.
-//! 2. The peer starts a *feed* of numbered *records*: first the entries that differ, and then every change. Whenever it
+//! 2. The peer starts a *change stream* of numbered *records*: first the entries that differ, and then every change. Whenever it
 //!    has no more to send, it adds its status, called a *progress*. Entries that the daemon may well have are first
 //!    listed in an *offer*, and sent only if it *wants* them.
 //! 3. The daemon merges the entries, and acknowledges the records. If a number is missing, it sends a new comparison.
@@ -17,8 +17,8 @@
 //! | `wants` | Answers offers, so that each entry comes from one peer |
 //! | `inbound` | The receiving half of a link: lost records and acknowledgements |
 //! | `offers` | Lists entries for a peer, and sends those that it wants |
-//! | `feed` | Sends a peer the entries that differ, and then every change |
-//! | `outbound` | The sending half of a link: starts feeds and tracks acknowledgements |
+//! | `change_stream` | Sends a peer the entries that differ, and then every change |
+//! | `outbound` | The sending half of a link: starts change streams and tracks acknowledgements |
 //! | `link` | The exchange with one peer for one tenant |
 //! | `peers` | All links of one tenant |
 //! | `replica` | A tenant's table together with its links |
@@ -28,7 +28,7 @@
 mod wants;
 mod inbound;
 mod offers;
-mod feed;
+mod change_stream;
 mod outbound;
 mod link;
 mod peers;

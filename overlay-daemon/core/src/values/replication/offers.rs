@@ -1,6 +1,6 @@
-//! The sender's side of offers: a feed lists the entries that its peer may well have, and sends only the wanted ones.
+//! The sender's side of offers: a change stream lists the entries that its peer may well have, and sends only the wanted ones.
 //!
-//! An offer costs a round trip, so new writes are sent without one. A feed sends nothing while it awaits the answer,
+//! An offer costs a round trip, so new writes are sent without one. A change stream sends nothing while it awaits the answer,
 //! and then the wanted entries first. Whatever follows them is therefore still behind all earlier entries.
 
 use std::collections::VecDeque;
@@ -19,7 +19,7 @@ const LARGE_BYTES: u64 = 4 * MAX_CONTENT_BYTES as u64;
 /// An offer ends at so many bytes of entries, so that a round trip moves as much as without offers.
 const MAX_OFFERED_BYTES: u64 = WINDOW * MAX_CONTENT_BYTES as u64;
 
-/// The one offer that a feed may have open.
+/// The one offer that a change stream may have open.
 #[derive(Debug, Default)]
 pub(crate) struct OpenOffer {
     /// The number of the offer's record, until the peer has answered.
@@ -67,7 +67,7 @@ impl OpenOffer {
         Some(Offer { is_large: is_full || entry_bytes >= LARGE_BYTES, summaries })
     }
 
-    /// Takes the peer's answer. One for an earlier feed is ignored.
+    /// Takes the peer's answer. One for an earlier change stream is ignored.
     pub(crate) fn handle_want(&mut self, want: &Want) {
         if self.unanswered != Some(want.number) {
             return;
@@ -81,7 +81,7 @@ impl OpenOffer {
     pub(crate) fn take_wanted(&mut self, store: &Store) -> Batch {
         let mut batch = Batch::default();
         while let Some(&position) = self.positions.front() {
-            // If the entry was replaced meanwhile, its successor has a position that the feed has yet to reach.
+            // If the entry was replaced meanwhile, its successor has a position that the change stream has yet to reach.
             if let Some(entry) = store.at(position) {
                 let fits = batch.push(entry);
                 if !fits {

@@ -1,22 +1,22 @@
-//! The sending half of a link: starts a feed for each comparison that the peer sends, and remembers how much the peer
+//! The sending half of a link: starts a change stream for each comparison that the peer sends, and remembers how much the peer
 //! has acknowledged. A write is confirmed, and a drain may end, only on the strength of these acknowledgements.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::feed::{Checkpoint, Difference, Feed, Outgoing, Sequence};
+use super::change_stream::{ChangeStream, Checkpoint, Difference, Outgoing, Sequence};
 use crate::values::records::offer::Want;
 use crate::values::records::peer_record::{Availability, Comparison};
 use crate::values::storage::accounting::BUCKETS;
 
 #[derive(Debug, Default)]
 pub(crate) struct Outbound {
-    /// A comparison whose feed has not started yet. `poll` starts the feed, because only `poll` is given the table.
+    /// A comparison whose change stream has not started yet. `poll` starts the change stream, because only `poll` is given the table.
     comparison: Option<Comparison>,
-    feed: Option<Feed>,
-    /// The last checkpoint that the peer has acknowledged while it had room. It outlasts the feed: digests cover only
-    /// entries, so the next feed resumes the table's notes from here.
+    change_stream: Option<ChangeStream>,
+    /// The last checkpoint that the peer has acknowledged while it had room. It outlasts the change stream: digests cover only
+    /// entries, so the next change stream resumes the table's notes from here.
     acknowledged: Checkpoint,
     /// The total position of the last checkpoint that the peer has acknowledged with room, and while not draining.
     confirmed_position: u64,
@@ -57,7 +57,7 @@ impl Outbound {
 
     /// Whether the peer has asked for entries.
     pub(crate) fn has_comparison(&self) -> bool {
-        self.comparison.is_some() || self.feed.is_some()
+        self.comparison.is_some() || self.change_stream.is_some()
     }
 
     /// Sends nothing more until the peer's next comparison.
@@ -65,20 +65,20 @@ impl Outbound {
     /// Called when this daemon's stream to the peer is opened again, since records on the old stream may be lost.
     pub(crate) fn stop(&mut self) {
         self.comparison = None;
-        self.feed = None;
+        self.change_stream = None;
     }
 
-    /// Drops the running feed. The next `poll` starts a feed that answers this comparison.
+    /// Drops the running change stream. The next `poll` starts a change stream that answers this comparison.
     pub(crate) fn handle_comparison(&mut self, comparison: Comparison) {
         self.comparison = Some(comparison);
-        self.feed = None;
+        self.change_stream = None;
     }
 
     /// Handles the acknowledgement of all records up to `number`. `availability` is the peer's state in that message.
     pub(crate) fn handle_ack(&mut self, number: u64, availability: Availability) {
-        let Some(feed) = &mut self.feed else { return };
+        let Some(change_stream) = &mut self.change_stream else { return };
         // An acknowledgement proves nothing about writes until it covers a checkpoint.
-        let Some(checkpoint) = feed.handle_ack(number) else { return };
+        let Some(checkpoint) = change_stream.handle_ack(number) else { return };
         // A full peer has received the entries, but may have dropped them.
         if !availability.is_full {
             self.acknowledged = checkpoint;
@@ -90,29 +90,29 @@ impl Outbound {
     }
 
     pub(crate) fn handle_want(&mut self, want: &Want) {
-        if let Some(feed) = &mut self.feed {
-            feed.handle_want(want);
+        if let Some(change_stream) = &mut self.change_stream {
+            change_stream.handle_want(want);
         }
     }
 
-    /// See [`Feed::offer_until`].
+    /// See [`ChangeStream::offer_until`].
     pub(crate) fn offer_until(&mut self, head: u64) {
-        if let Some(feed) = &mut self.feed {
-            feed.offer_until(head);
+        if let Some(change_stream) = &mut self.change_stream {
+            change_stream.offer_until(head);
         }
     }
 
-    /// Keeps the feed from sending back what has just come from the peer.
+    /// Keeps the change stream from sending back what has just come from the peer.
     pub(crate) fn skip(&mut self, sequence: Sequence, filled: Range<u64>) {
-        if let Some(feed) = &mut self.feed {
-            feed.skip(sequence, filled);
+        if let Some(change_stream) = &mut self.change_stream {
+            change_stream.skip(sequence, filled);
         }
     }
 
-    /// Makes the feed send a record with this daemon's status, even if that has not changed.
+    /// Makes the change stream send a record with this daemon's status, even if that has not changed.
     pub(crate) fn repeat_status(&mut self) {
-        if let Some(feed) = &mut self.feed {
-            feed.repeat_status();
+        if let Some(change_stream) = &mut self.change_stream {
+            change_stream.repeat_status();
         }
     }
 
@@ -121,9 +121,10 @@ impl Outbound {
         if let Some(comparison) = self.comparison.take() {
             let own_digests = outgoing.table.digests(comparison.digests.len().max(BUCKETS));
             let difference = self.compare(&comparison.digests, &own_digests, outgoing.table.store().head());
-            self.feed = Some(Feed::new(comparison.first_number, difference, self.acknowledged, outgoing.table.store()));
+            self.change_stream =
+                Some(ChangeStream::new(comparison.first_number, difference, self.acknowledged, outgoing.table.store()));
         }
-        self.feed.as_mut()?.poll(outgoing)
+        self.change_stream.as_mut()?.poll(outgoing)
     }
 
     /// Compares the peer's digests with the table's. None if they are equal.
@@ -145,7 +146,7 @@ impl Outbound {
         if self.mismatches.is_empty() {
             return None;
         }
-        // The feed sends all later entries, whatever their bucket.
+        // The change stream sends all later entries, whatever their bucket.
         Some(Difference { head, buckets, is_peer_empty: peer_digests.is_empty() })
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use overlay_protocol::identity::TenantId;
 use overlay_protocol::time::Millis;
 
-use super::feed::Outgoing;
+use super::change_stream::Outgoing;
 use super::link::{Lanes, PeerLink};
 use crate::gossip::{LinkId, LinkOutboxes, Situation};
 use crate::values::freshness::clock::PeerClock;
@@ -73,7 +73,7 @@ impl Peers {
     }
 
     /// Whether the writes up to `position` have their second copy, or need none. `position` is a
-    /// [`total_position`](super::feed::total_position).
+    /// [`total_position`](super::change_stream::total_position).
     pub(crate) fn have_confirmed(&self, position: u64) -> bool {
         !self.situation.has_peers || self.holders().any(|link| link.outbound.confirmed_position() >= position)
     }

@@ -13,7 +13,7 @@ use overlay_protocol::values::model::entry::Entry;
 use overlay_protocol::values::model::reports::WrittenKeys;
 use overlay_protocol::values::records::standing::{SourceState, Standing};
 
-use super::feed::{Outgoing, OwnStatus, Sequence, total_position};
+use super::change_stream::{Outgoing, OwnStatus, Sequence, total_position};
 use super::inbound::Arrival;
 use super::peers::Peers;
 use super::wants::{self, ReceivedOffer};
@@ -225,7 +225,7 @@ impl Replica {
         self.table.count_unknown(limits.sources.iter().filter(|source| source.prefix().is_none()))
     }
 
-    /// Merges a record of a peer's feed.
+    /// Merges a record of a peer's change stream.
     ///
     /// The entries of a record that is out of order are merged too. Its marks, notes and progress are ignored, because
     /// they assume that all earlier records have arrived.

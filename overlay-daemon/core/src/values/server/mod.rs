@@ -2,7 +2,7 @@
 //!
 //! A client opens a stream for each request about values. `engine` passes the request to the client's tenant. A write
 //! gets a *writer*, from the layer `writes`. A *watch*, which follows the changes of some keys, gets a *watcher*. A
-//! *copy* is a watch that adds and removes keys while it runs, and feeds a client's mirror.
+//! *copy* is a watch that adds and removes keys while it runs, and fills a client's mirror.
 //!
 //! | Module | Subject |
 //! | --- | --- |

@@ -5,7 +5,7 @@ use overlay_shared_state::CountedBytes;
 use tokio::task::{JoinHandle, LocalSet, spawn_local};
 
 use super::*;
-use crate::budget::{Allocator, Caches, Priority};
+use crate::budget::{Allocator, Priority, Reclaimable};
 
 const MIB: u64 = 1 << 20;
 /// Its budget has 24.8 MiB.
@@ -30,7 +30,7 @@ impl Drop for Uncounted {
 #[derive(Clone, Default)]
 struct Cache(Arc<Mutex<Option<(CountedBytes, Uncounted)>>>);
 
-impl Caches for Cache {
+impl Reclaimable for Cache {
     fn evictable_bytes(&self, _wanted: u64) -> u64 {
         0
     }

@@ -24,7 +24,7 @@ mod subscription;
 pub use interest::Interest;
 pub use registry::MAX_LIVE;
 pub use shared_buffer::{End, MIN_BYTES, SharedBuffer};
-pub use shell::{Feed, FeedRequest, Feeds, Place};
+pub use shell::{Feed, FeedProvider, FeedRequest, Place};
 pub use subscription::{Next, Subscription};
 pub use topics::Topics;
 pub use turn::ReplayTurn;

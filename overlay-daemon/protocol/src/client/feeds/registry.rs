@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::interest::Interest;
 use super::shared_buffer::{End, SharedBuffer};
-use super::shell::{Feed, FeedRequest, Feeds, Place};
+use super::shell::{Feed, FeedProvider, FeedRequest, Place};
 use super::topics::Topics;
 use crate::client::subscriber::{Buffer, JoinPoint, Position, Start};
 use crate::counts::Cause;
@@ -32,7 +32,7 @@ pub(super) struct Registry<'a, S> {
     pub(super) time: Time,
 }
 
-impl<F: Feed, S: Feeds<Feed = F>> Registry<'_, S> {
+impl<F: Feed, S: FeedProvider<Feed = F>> Registry<'_, S> {
     /// The newest live feed, if it covers the topics, or else a new one. `known` is one that does cover them.
     pub(super) fn live(&mut self, known: Option<&Arc<F>>) -> Result<Arc<F>, F::Error> {
         let mut live = self.shared();

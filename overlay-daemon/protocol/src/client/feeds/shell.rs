@@ -48,12 +48,12 @@ pub struct FeedRequest {
     pub start: Start,
     /// Its doubt until a daemon answers.
     pub doubt: Doubt,
-    /// Whether [`Feeds::shared`] is to list it.
+    /// Whether [`FeedProvider::shared`] is to list it.
     pub is_shared: bool,
 }
 
 /// The feeds of one token. A subscription joins no others, so it gets nothing that a daemon has not granted to its token.
-pub trait Feeds {
+pub trait FeedProvider {
     /// A feed.
     type Feed: Feed;
 

@@ -6,7 +6,7 @@ use std::task::{Poll, Waker};
 use super::interest::Interest;
 use super::registry::{Occasion, Registry};
 use super::shared_buffer::End;
-use super::shell::{Feed, Feeds};
+use super::shell::{Feed, FeedProvider};
 use super::topics::Topics;
 use crate::client::subscriber::{Item, Position, Reader, Start};
 use crate::doubt::Doubt;
@@ -56,7 +56,7 @@ impl<F: Feed> Subscription<F> {
         id: u64,
         interest: Interest,
         start: Start,
-        feeds: &mut impl Feeds<Feed = F>,
+        feeds: &mut impl FeedProvider<Feed = F>,
         time: Time,
     ) -> Result<Self, F::Error> {
         let max_flows = feeds.sizes().reader_flows + interest.topics.len();
@@ -88,7 +88,11 @@ impl<F: Feed> Subscription<F> {
     ///
     /// # Errors
     /// As [`Self::open`].
-    pub fn leave_retired_feed(&mut self, feeds: &mut impl Feeds<Feed = F>, time: Time) -> Result<bool, F::Error> {
+    pub fn leave_retired_feed(
+        &mut self,
+        feeds: &mut impl FeedProvider<Feed = F>,
+        time: Time,
+    ) -> Result<bool, F::Error> {
         if !self.feed.is_live() || !self.feed.buffer().is_evicted() {
             return Ok(false);
         }
@@ -105,7 +109,7 @@ impl<F: Feed> Subscription<F> {
     ///
     /// # Errors
     /// That replay can't be opened.
-    pub fn handle_delay(&mut self, feeds: &mut impl Feeds<Feed = F>, time: Time) -> Result<(), F::Error> {
+    pub fn handle_delay(&mut self, feeds: &mut impl FeedProvider<Feed = F>, time: Time) -> Result<(), F::Error> {
         if self.feed.is_live() { self.replay(Occasion::Beginning, feeds, time) } else { Ok(()) }
     }
 
@@ -168,7 +172,7 @@ impl<F: Feed> Subscription<F> {
     /// Takes the next message, gap or change of its doubt. An error ends the subscription.
     pub fn poll_next(
         &mut self,
-        feeds: &mut impl Feeds<Feed = F>,
+        feeds: &mut impl FeedProvider<Feed = F>,
         waker: &Waker,
         time: Time,
     ) -> Poll<Result<Next<F::Body>, F::Error>> {
@@ -201,7 +205,12 @@ impl<F: Feed> Subscription<F> {
         Item::Gap { missed, topic: self.interest.topics.only() }
     }
 
-    fn replay(&mut self, occasion: Occasion, feeds: &mut impl Feeds<Feed = F>, time: Time) -> Result<(), F::Error> {
+    fn replay(
+        &mut self,
+        occasion: Occasion,
+        feeds: &mut impl FeedProvider<Feed = F>,
+        time: Time,
+    ) -> Result<(), F::Error> {
         let start = self.resumption(time);
         let mut registry = Registry { feeds, interest: &self.interest, time };
         let (feed, point) = registry.replay(start, occasion, self.reader.doubt())?;
@@ -211,7 +220,7 @@ impl<F: Feed> Subscription<F> {
         Ok(())
     }
 
-    fn move_if_due(&mut self, feeds: &mut impl Feeds<Feed = F>, time: Time) {
+    fn move_if_due(&mut self, feeds: &mut impl FeedProvider<Feed = F>, time: Time) {
         let next_attempt_at = Some(time.now.after(MOVE_INTERVAL_MS));
         match self.move_at {
             // Not at once: the newer feed may end soon, unless this subscription keeps it open.
@@ -228,7 +237,7 @@ impl<F: Feed> Subscription<F> {
         self.live.as_ref().is_some_and(|live| Arc::ptr_eq(live, &self.feed)) && !self.feed.buffer().is_superseded()
     }
 
-    fn move_to_live(&mut self, feeds: &mut impl Feeds<Feed = F>, time: Time) {
+    fn move_to_live(&mut self, feeds: &mut impl FeedProvider<Feed = F>, time: Time) {
         if !self.interest.may_share(time.unix_ms) {
             return;
         }

@@ -9,19 +9,19 @@ use crate::values::storage::table::TableContext;
 
 struct Sender {
     table: ValueTable,
-    feed: Feed,
+    change_stream: ChangeStream,
 }
 
 impl Sender {
-    /// A feed that has the keys `a`, `b` and `c` to offer.
+    /// A change stream that has the keys `a`, `b` and `c` to offer.
     fn new() -> Self {
         let table = ValueTable::new();
-        let feed = Feed::new(0, None, Checkpoint::default(), table.store());
-        let mut sender = Self { table, feed };
+        let change_stream = ChangeStream::new(0, None, Checkpoint::default(), table.store());
+        let mut sender = Self { table, change_stream };
         for key in ["a", "b", "c"] {
             sender.set(key);
         }
-        sender.feed.offer_until(sender.table.store().head());
+        sender.change_stream.offer_until(sender.table.store().head());
         sender
     }
 
@@ -45,7 +45,7 @@ impl Sender {
         for index in indexes {
             want.insert(*index);
         }
-        self.feed.handle_want(&want);
+        self.change_stream.handle_want(&want);
     }
 
     /// The keys, offers and progresses in the records that are due.
@@ -68,7 +68,7 @@ impl Sender {
             is_load_arriving: false,
         };
         let mut sent = Vec::new();
-        while let Some(bytes) = self.feed.poll(outgoing) {
+        while let Some(bytes) = self.change_stream.poll(outgoing) {
             let Some(PeerRecord::Entries(record)) = PeerRecord::decode(&bytes) else { panic!("not a valid record") };
             sent.extend(record.entries.iter().map(|entry| entry.key().to_owned()));
             sent.extend(record.offer.map(|offer| format!("offer of {}", offer.summaries.len())));
@@ -86,8 +86,8 @@ fn neither_a_progress_nor_a_confirmation_overtakes_wanted_entries() {
     assert!(sender.sent().is_empty(), "the answer to another offer has counted");
     sender.want(0, &[0, 2, 99]);
     assert_eq!(sender.sent(), ["a", "c", "progress"]);
-    assert!(sender.feed.handle_ack(1).is_none());
-    assert!(sender.feed.handle_ack(2).is_some());
+    assert!(sender.change_stream.handle_ack(1).is_none());
+    assert!(sender.change_stream.handle_ack(2).is_some());
 }
 
 #[test]

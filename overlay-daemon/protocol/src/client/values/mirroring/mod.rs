@@ -1,4 +1,4 @@
-//! A client's copy of the keys that it uses, called a *mirror*.
+//! A *mirror* holds the keys that a client uses, and a daemon keeps it current.
 //!
 //! The client answers its application's reads and watches from the mirror, at once, and also while no daemon can be
 //! reached. The keys and prefixes that the application has asked for lately are the mirror's *interests*. The client

@@ -60,6 +60,7 @@ struct Shared {
     nonces: Nonces,
     values: OnceLock<Arc<values::ValueViews>>,
     copies: Arc<values::Copies>,
+    value_sessions: Arc<values::RequestSessions>,
     caches: CacheRegistry,
     /// None until it is first needed.
     publisher: Mutex<Option<PublisherTask>>,
@@ -139,6 +140,7 @@ impl Client {
                 nonces: Nonces::default(),
                 values: OnceLock::new(),
                 copies: Arc::default(),
+                value_sessions: Arc::default(),
                 caches,
                 publisher: Mutex::default(),
             }),
@@ -359,9 +361,16 @@ impl Client {
     /// Sets, gets and watches values, with this client's token and tenant.
     #[must_use]
     pub fn values(&self) -> Values {
-        let Shared { connector, values, copies, .. } = &*self.shared;
+        let Shared { connector, values, copies, value_sessions, .. } = &*self.shared;
         let views = values.get_or_init(|| Arc::new(values::ValueViews::new(connector.clock)));
-        Values::new(Arc::clone(connector), Arc::clone(views), Arc::clone(copies), self.token.clone(), self.tenant)
+        Values::new(
+            Arc::clone(connector),
+            Arc::clone(views),
+            Arc::clone(copies),
+            Arc::clone(value_sessions),
+            self.token.clone(),
+            self.tenant,
+        )
     }
 
     /// Closes the session for publishing. Messages without an answer are given up: await their receipts first.

@@ -10,6 +10,7 @@ use overlay_transport::credentials::ClientKeyReader;
 
 use super::copies::{Copies, CopyStats};
 use super::error::ValueError;
+use super::sessions::RequestSessions;
 use super::shared_memory::SharedMemory;
 use super::token_snapshot::TokenSnapshot;
 use super::views::ValueViews;
@@ -47,6 +48,7 @@ pub struct Values {
     pub(super) connector: Arc<Connector>,
     pub(super) views: Arc<ValueViews>,
     pub(super) copies: Arc<Copies>,
+    pub(super) sessions: Arc<RequestSessions>,
     uses_copy: bool,
     pub(super) borrows_sessions: bool,
     /// The snapshot of a fixed token, if the copy is used. With it, a read needn't hash the token again.
@@ -62,6 +64,7 @@ impl Values {
         connector: Arc<Connector>,
         views: Arc<ValueViews>,
         copies: Arc<Copies>,
+        sessions: Arc<RequestSessions>,
         token: Token,
         tenant: TenantId,
     ) -> Self {
@@ -69,6 +72,7 @@ impl Values {
             connector,
             views,
             copies,
+            sessions,
             uses_copy: false,
             borrows_sessions: false,
             fixed_token: None,

@@ -30,6 +30,7 @@ use tokio::time::{sleep, timeout_at};
 
 use super::error::{MALFORMED, ValueError};
 use super::mirror_spec::{MirrorKey, MirrorSignals, MirrorStatus};
+use super::sessions::RequestSessions;
 use super::shared_session::WriteRelay;
 use super::token_snapshot::{AcceptedToken, TokenSnapshot};
 use super::views::ValueViews;
@@ -53,6 +54,8 @@ pub(super) struct MirrorTask {
     pub(super) signals: MirrorSignals,
     pub(super) connector: Arc<Connector>,
     pub(super) views: Arc<ValueViews>,
+    /// Where the task lends its session to requests.
+    pub(super) sessions: Arc<RequestSessions>,
     pub(super) token: Token,
     /// Whether the mirror is the copy of its token. The keys of any other mirror never change.
     pub(super) is_copy: bool,
@@ -283,7 +286,7 @@ impl MirrorTask {
         let id = session.start_encoded(AppProto::VALUES, self.id.tenant, &token.bytes, json(&request))?;
         let key_change_limit = TokenBucket::new(KEY_CHANGES_PER_SECOND, KEY_CHANGES_PER_SECOND, self.views.time().now);
         let writes = WriteRelay::new(&session);
-        self.views.sessions.share(writes.shared_session());
+        self.sessions.share(writes.shared_session());
         Ok(Stream { session, id, token, is_accepted: false, key_change_limit, writes })
     }
 

@@ -31,18 +31,29 @@ pub(super) trait Exchange {
 /// Runs `exchange` until it succeeds or fails for good. The timeout of `values` counts from `began`.
 pub(super) async fn send<E: Exchange>(values: &Values, exchange: E, began: Instant) -> Result<E::Answer, ValueError> {
     let deadline = began + values.timeout;
-    let permit = timeout_at(deadline, values.views.sessions.permits.acquire()).await;
+    let permit = timeout_at(deadline, values.sessions.permits.acquire()).await;
     let _permit = permit.map_err(|_| timed_out(values, "earlier requests have not ended"))?;
+    let first_choice = if values.borrows_sessions { Source::Mirror } else { Source::Pool };
     let request = RetriedRequest {
         values,
         exchange,
         deadline,
         backoff: backoff(),
-        may_borrow: values.borrows_sessions,
-        used_idle_session: false,
+        first_choice,
+        last_source: Source::NewConnection,
         unconfirmed: None,
     };
     retry(request).await
+}
+
+/// Where an attempt gets its session. It tries the sources in this order.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    /// The task of a mirror lends its session. See [`Values::in_sessions_of_watches`].
+    Mirror,
+    /// The client's pool has an idle session.
+    Pool,
+    NewConnection,
 }
 
 /// An exchange, and what its retries remember from one attempt to the next.
@@ -51,10 +62,10 @@ struct RetriedRequest<'a, E> {
     exchange: E,
     deadline: Instant,
     backoff: Backoff,
-    /// Whether to try the session of a mirror. After a failure there, the request needs another daemon.
-    may_borrow: bool,
-    /// The last attempt took its session from the pool.
-    used_idle_session: bool,
+    /// The source that the next attempt tries first.
+    first_choice: Source,
+    /// The source that the last attempt has used.
+    last_source: Source,
     /// The error of the last attempt that may have taken effect.
     unconfirmed: Option<ValueError>,
 }
@@ -64,29 +75,9 @@ impl<E: Exchange> Retryable for RetriedRequest<'_, E> {
     type Error = ValueError;
 
     async fn attempt(&mut self) -> Result<E::Answer, ValueError> {
-        let values = self.values;
-        let pool = &values.connector.pool;
-        let borrowed = if self.may_borrow { values.views.sessions.borrow() } else { None };
-        let idle_session = borrowed.or_else(|| pool.take().map(RequestSession::from));
-        self.used_idle_session = matches!(idle_session, Some(RequestSession::Own(_)));
-        let mut session = match idle_session {
-            Some(session) => session,
-            None => connect(values, self.deadline).await?.into(),
-        };
-
-        let result = self.exchange.run(values, &mut session).await;
-        let is_session_healthy =
-            matches!(result, Ok(_) | Err(ValueError::Rejected(_) | ValueError::Outdated(_) | ValueError::Invalid(_)));
-        // A daemon slows a session down for its rejected requests, and other tokens must not pay for those.
-        let is_token_refused = matches!(result, Err(ValueError::Rejected(Rejection { code: 401 | 403, .. })));
-        if !is_session_healthy {
-            values.connector.handle_unavailable(session.daemon());
-            self.may_borrow = false;
-        } else if let RequestSession::Own(session) = session
-            && !is_token_refused
-        {
-            pool.put_back(*session);
-        }
+        let mut session = self.take_session().await?;
+        let result = self.exchange.run(self.values, &mut session).await;
+        self.release_session(session, result.as_ref().err());
         result
     }
 
@@ -103,6 +94,41 @@ impl<E: Exchange> Retryable for RetriedRequest<'_, E> {
 }
 
 impl<E: Exchange> RetriedRequest<'_, E> {
+    async fn take_session(&mut self) -> Result<RequestSession, ValueError> {
+        if self.first_choice == Source::Mirror
+            && let Some(session) = self.values.sessions.borrow()
+        {
+            self.last_source = Source::Mirror;
+            return Ok(session);
+        }
+        if let Some(session) = self.values.connector.pool.take() {
+            self.last_source = Source::Pool;
+            return Ok(session.into());
+        }
+        self.last_source = Source::NewConnection;
+        let session = connect(self.values, self.deadline).await?;
+        Ok(session.into())
+    }
+
+    /// Returns the session to the pool, unless it was borrowed or the attempt's `error` makes it unfit for other requests.
+    fn release_session(&mut self, session: RequestSession, error: Option<&ValueError>) {
+        let connector = &self.values.connector;
+        match error {
+            // A daemon slows a session down for its rejected requests, and other tokens must not pay for those.
+            Some(ValueError::Rejected(Rejection { code: 401 | 403, .. })) => {}
+            None | Some(ValueError::Rejected(_) | ValueError::Outdated(_) | ValueError::Invalid(_)) => {
+                if let RequestSession::Own(session) = session {
+                    connector.pool.put_back(*session);
+                }
+            }
+            // The next attempt needs another daemon, but a mirror may still be connected to this one.
+            Some(_) => {
+                connector.handle_unavailable(session.daemon());
+                self.first_choice = Source::Pool;
+            }
+        }
+    }
+
     /// The delay before the next attempt. None if there is to be none.
     fn next_delay(&mut self, error: &ValueError) -> Option<Duration> {
         if !self.exchange.may_repeat() {
@@ -110,7 +136,7 @@ impl<E: Exchange> RetriedRequest<'_, E> {
         }
         let mut delay = error.retry_after()?;
         // A session from the pool may have broken while it was idle, which is no reason to back off.
-        if !self.used_idle_session {
+        if self.last_source != Source::Pool {
             delay = delay.max(self.backoff.next_delay());
         }
         let is_in_time = Instant::now() + delay < self.deadline;

@@ -10,18 +10,21 @@ use super::shared_session::SharedSession;
 /// How many requests run at a time. Further ones wait for a permit.
 const MAX_REQUESTS: usize = 16;
 
-pub(super) struct RequestSessions {
+/// All clones of a client share this.
+pub(crate) struct RequestSessions {
     /// There is at most one for each mirror.
     shared: Mutex<Vec<SharedSession>>,
     /// A request holds one permit through all its attempts.
     pub(super) permits: Semaphore,
 }
 
-impl RequestSessions {
-    pub(super) fn new() -> Self {
+impl Default for RequestSessions {
+    fn default() -> Self {
         Self { shared: Mutex::default(), permits: Semaphore::new(MAX_REQUESTS) }
     }
+}
 
+impl RequestSessions {
     /// Offers the session of a mirror, until it ends.
     pub(super) fn share(&self, session: SharedSession) {
         self.open_shared_sessions().push(session);
@@ -36,5 +39,11 @@ impl RequestSessions {
         let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
         shared.retain(|session| !session.has_ended());
         shared
+    }
+}
+
+impl std::fmt::Debug for RequestSessions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RequestSessions").finish_non_exhaustive()
     }
 }

@@ -1,10 +1,13 @@
-//! What all clones of a client know of values.
+//! What all clones of a client know of values: the [`View`] of each tenant, with its mirrors.
 //!
-//! Requests, mirrors and watches run on different tasks, but each must see what the others have learnt. So one lock
-//! guards the protocol's [`View`] of each tenant, together with the registry of mirrors and readers. It is held for one
-//! update or one batch of changes.
+//! Requests, mirrors and watches run on different tasks, but each must see what the others have learnt. So one lock guards
+//! all views. It is held for one update or one batch of changes.
 //!
-//! The registry doesn't own the mirrors. Watches and `Copies` do, and a mirror ends when its last owner drops it.
+//! A mirror is read in these steps:
+//!
+//! 1. [`ValueViews::open_reader`] finds a mirror with the wanted [`MirrorSpec`], or adds one and starts its task.
+//! 2. The task passes each update of its daemon to [`ValueViews::handle_update`], which wakes the readers that it concerns.
+//! 3. Each reader holds a [`MirrorHandle`], and so does `Copies`. The mirror ends when its last handle is dropped.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -20,9 +23,9 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::copy_tokens::CopyTokens;
 use super::error::ValueError;
 use super::mirror_spec::{MirrorKey, MirrorSignals, MirrorSpec, MirrorStatus};
-use super::sessions::RequestSessions;
 use super::shared_memory::SharedMemory;
 use super::token_snapshot::{AcceptedToken, TokenSnapshot};
 use crate::elapsed::ElapsedClock;
@@ -30,7 +33,7 @@ use crate::elapsed::ElapsedClock;
 /// How many mirrors a client may have. Each needs a session.
 const MAX_MIRRORS: usize = 128;
 
-/// Owns a mirror and the task that fills it. Dropping it ends both, and takes the lock of the views.
+/// Owns a mirror and the task that fills it. Dropping it ends both, and takes the lock of [`ValueViews`].
 pub(super) struct MirrorHandle {
     pub(super) views: Arc<ValueViews>,
     pub(super) id: MirrorKey,
@@ -42,6 +45,7 @@ impl Drop for MirrorHandle {
     fn drop(&mut self) {
         let mut state = self.views.lock();
         state.mirrors.remove(&self.id);
+        state.tokens.remove(self.id);
         state.view(self.id.tenant).remove_mirror(self.id.mirror);
         state.count_memory();
     }
@@ -49,7 +53,7 @@ impl Drop for MirrorHandle {
 
 /// A new reader of a mirror. Pass it to [`ValueViews::close_reader`] when it is no longer needed.
 pub(super) struct OpenedReader {
-    pub(super) mirror: Arc<MirrorHandle>,
+    pub(super) handle: Arc<MirrorHandle>,
     pub(super) reader: Reader,
     /// Wakes the reader when the mirror has changes for it.
     pub(super) changed: Arc<Notify>,
@@ -69,34 +73,28 @@ pub(super) enum CopyRoom {
     NoCopy,
 }
 
-/// The entry of a mirror in the registry.
-struct Registration {
+/// What a new reader needs in order to share a mirror.
+struct RunningMirror {
     spec: MirrorSpec,
-    /// The token that may read this mirror. Only a copy has one, and only after a daemon has accepted it.
-    accepted_token: Option<AcceptedToken>,
-    mirror: Weak<MirrorHandle>,
+    handle: Weak<MirrorHandle>,
     signals: MirrorSignals,
 }
 
-impl Registration {
+impl RunningMirror {
     fn serves(&self, spec: &MirrorSpec) -> bool {
         self.spec == *spec && !self.signals.has_ended()
-    }
-
-    fn is_readable_with(&self, token: &TokenSnapshot, time: Time) -> bool {
-        let Some(accepted) = &self.accepted_token else { return false };
-        accepted.hash == token.hash && !accepted.has_expired(time.unix_ms) && !self.signals.has_ended()
     }
 }
 
 struct State {
     clock: ElapsedClock,
     views: BTreeMap<TenantId, View>,
-    mirrors: BTreeMap<MirrorKey, Registration>,
+    mirrors: BTreeMap<MirrorKey, RunningMirror>,
+    tokens: CopyTokens,
     /// How to wake each open reader.
     readers: BTreeMap<(TenantId, ReaderId), Arc<Notify>>,
     memory: Option<SharedMemory>,
-    /// Takes the place of the limit with which a mirror has begun.
+    /// If set, this limit replaces the one with which the task of each mirror was started.
     max_watched_bytes: Option<u64>,
 }
 
@@ -124,38 +122,27 @@ impl State {
         }
     }
 
-    fn find_mirror(&self, spec: &MirrorSpec) -> Option<(&MirrorKey, &Registration)> {
-        self.mirrors.iter().find(|(_, registration)| registration.serves(spec))
+    fn find_mirror(&self, spec: &MirrorSpec) -> Option<(&MirrorKey, &RunningMirror)> {
+        self.mirrors.iter().find(|(_, running)| running.serves(spec))
     }
 
-    /// Finds the copy of an earlier token that `token` replaces. If there are several, the token that expires last
-    /// wins.
-    fn predecessor(&self, tenant: TenantId, token: &AcceptedToken) -> Option<MirrorId> {
-        let renewable = self.mirrors.iter().filter_map(|(id, registration)| {
-            let earlier_token = registration.accepted_token.as_ref()?;
-            let is_renewable = id.tenant == tenant && token.renews(earlier_token);
-            is_renewable.then_some((earlier_token.claims.exp, id.mirror))
-        });
-        let (_, mirror) = renewable.max()?;
-        Some(mirror)
+    fn is_running(&self, id: MirrorKey) -> bool {
+        self.mirrors.get(&id).is_some_and(|running| !running.signals.has_ended())
     }
 
-    /// Keeps in the copy `id` what is still watched with the tokens that its token has replaced.
-    fn keep_watched(&mut self, id: MirrorKey, now: Millis) {
-        let Some(token) = self.mirrors.get(&id).and_then(|mirror| mirror.accepted_token.as_ref()) else { return };
-        let Some(view) = self.views.get_mut(&id.tenant) else { return };
-        for (other, registration) in &self.mirrors {
-            let is_earlier = registration.accepted_token.as_ref().is_some_and(|earlier| token.renews(earlier));
-            if is_earlier && other.tenant == id.tenant && *other != id {
-                view.keep_watched(id.mirror, other.mirror, now);
-            }
+    /// Keeps a copy from evicting the keys that are still watched with an earlier token. Those watches will come back with
+    /// the renewed token, and should find their keys in its copy.
+    fn keep_watched(&mut self, copy: MirrorKey, now: Millis) {
+        let Some(view) = self.views.get_mut(&copy.tenant) else { return };
+        for earlier in self.tokens.replaced_by(copy) {
+            view.keep_watched(copy.mirror, earlier.mirror, now);
         }
     }
 
     fn end_mirror(&mut self, id: MirrorKey, error: ValueError) {
-        if let Some(registration) = self.mirrors.get_mut(&id) {
-            registration.accepted_token = None;
-            registration.signals.status.send_replace(MirrorStatus::Ended(error));
+        self.tokens.remove(id);
+        if let Some(running) = self.mirrors.get(&id) {
+            running.signals.status.send_replace(MirrorStatus::Ended(error));
         }
         if let Some(mirror) = self.view(id.tenant).mirror(id.mirror) {
             mirror.evict_all();
@@ -163,9 +150,8 @@ impl State {
     }
 }
 
+/// The views of all tenants, behind one lock.
 pub(crate) struct ValueViews {
-    /// The sessions for requests, which all clones share too.
-    pub(super) sessions: RequestSessions,
     state: Mutex<State>,
 }
 
@@ -177,11 +163,12 @@ impl ValueViews {
             clock,
             views: BTreeMap::new(),
             mirrors: BTreeMap::new(),
+            tokens: CopyTokens::default(),
             readers: BTreeMap::new(),
             memory: None,
             max_watched_bytes: None,
         };
-        Self { sessions: RequestSessions::new(), state: Mutex::new(state) }
+        Self { state: Mutex::new(state) }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -211,7 +198,7 @@ impl ValueViews {
         state.with_view(tenant, |view| work(view, time))
     }
 
-    /// Like [`Self::with_view`], for one mirror. None if that mirror has been dropped.
+    /// Like [`Self::with_view`], for one mirror. None if its last handle has been dropped.
     pub(super) fn with_mirror<T>(&self, id: MirrorKey, work: impl FnOnce(&mut Mirror, Time) -> T) -> Option<T> {
         self.with_view(id.tenant, |view, time| {
             let mirror = view.mirror(id.mirror)?;
@@ -229,8 +216,8 @@ impl ValueViews {
     ) -> Option<T> {
         let mut state = self.lock();
         let time = state.clock.time();
-        let (&id, _) =
-            state.mirrors.iter().find(|(id, mirror)| id.tenant == tenant && mirror.is_readable_with(token, time))?;
+        let is_usable = |id: &MirrorKey| id.tenant == tenant && state.is_running(*id);
+        let id = state.tokens.readable_with(token, time.unix_ms).find(is_usable)?;
         state.with_view(tenant, |view| read(view, id.mirror, time))
     }
 
@@ -280,10 +267,10 @@ impl ValueViews {
     /// presents the new token.
     pub(super) fn admit_watch(&self, copy: &MirrorSpec, token: &TokenSnapshot, keys: &[TopicFilter]) -> bool {
         let state = self.lock();
-        let Some((id, registration)) = state.find_mirror(copy) else { return true };
-        let has_other_token = registration.accepted_token.as_ref().is_some_and(|accepted| accepted.hash != token.hash);
+        let Some((id, running)) = state.find_mirror(copy) else { return true };
+        let has_other_token = state.tokens.get(*id).is_some_and(|accepted| accepted.hash != token.hash);
         if has_other_token {
-            registration.signals.wake_task.notify_one();
+            running.signals.wake_task.notify_one();
             return false;
         }
         state.views.get(&id.tenant).is_some_and(|view| view.takes_watch(id.mirror, keys))
@@ -297,25 +284,25 @@ impl ValueViews {
         keys: Vec<TopicFilter>,
         task: impl FnOnce(MirrorKey, MirrorSignals) -> F,
     ) -> Result<OpenedReader, ValueError> {
-        // Dropping a mirror takes the lock. So `mirror` is declared before the guard, and is dropped after it.
-        let mirror;
+        // Dropping a handle takes the lock. So `handle` is declared before the guard, and is dropped after it.
+        let handle;
         let mut state = self.lock();
         let now = state.clock.time().now;
-        let serving = state.mirrors.values().filter(|registration| registration.serves(spec));
-        let existing = serving.map(|registration| &registration.mirror).find_map(Weak::upgrade);
-        mirror = match existing {
-            Some(mirror) => mirror,
+        let mut serving = state.mirrors.values().filter(|running| running.serves(spec));
+        let existing = serving.find_map(|running| running.handle.upgrade());
+        handle = match existing {
+            Some(handle) => handle,
             None => self.add_mirror(&mut state, spec, now, task)?,
         };
 
-        let Some(reader) = state.view(spec.tenant).open(mirror.id.mirror, keys, now) else {
+        let Some(reader) = state.view(spec.tenant).open(handle.id.mirror, keys, now) else {
             let reason = format!("one token watches at most {MAX_WATCHED_KEYS} keys at a time: watch their prefix");
             return Err(ValueError::Unavailable(reason));
         };
         let changed = Arc::new(Notify::new());
         state.readers.insert((spec.tenant, reader.id()), Arc::clone(&changed));
-        mirror.signals.wake_task.notify_one();
-        Ok(OpenedReader { mirror: Arc::clone(&mirror), reader, changed })
+        handle.signals.wake_task.notify_one();
+        Ok(OpenedReader { handle: Arc::clone(&handle), reader, changed })
     }
 
     fn add_mirror<F: Future<Output = ()> + Send + 'static>(
@@ -334,11 +321,9 @@ impl ValueViews {
         let signals = MirrorSignals::new();
         let mut tasks = JoinSet::new();
         tasks.spawn(catch_panic(task(id, signals.clone())).map(drop));
-        let mirror = Arc::new(MirrorHandle { views: Arc::clone(self), id, signals: signals.clone(), _task: tasks });
-        let registration =
-            Registration { spec: spec.clone(), accepted_token: None, mirror: Arc::downgrade(&mirror), signals };
-        state.mirrors.insert(id, registration);
-        Ok(mirror)
+        let handle = Arc::new(MirrorHandle { views: Arc::clone(self), id, signals: signals.clone(), _task: tasks });
+        state.mirrors.insert(id, RunningMirror { spec: spec.clone(), handle: Arc::downgrade(&handle), signals });
+        Ok(handle)
     }
 
     pub(super) fn close_reader(&self, id: MirrorKey, reader: &Reader) {
@@ -372,21 +357,21 @@ impl ValueViews {
     /// they needn't be downloaded again.
     pub(super) fn handle_accepted_token(&self, id: MirrorKey, token: AcceptedToken) {
         let mut state = self.lock();
-        let predecessor = state.predecessor(id.tenant, &token);
-        let Some(registration) = state.mirrors.get_mut(&id) else { return };
-        let had_token = registration.accepted_token.is_some();
-        registration.accepted_token = Some(token);
-        if !had_token && let Some(predecessor) = predecessor {
+        if !state.mirrors.contains_key(&id) {
+            return;
+        }
+        let token_before = state.tokens.insert(id, token);
+        if token_before.is_none()
+            && let Some(predecessor) = state.tokens.predecessor(id)
+        {
             let now = state.clock.time().now;
-            state.with_view(id.tenant, |view| view.inherit(id.mirror, predecessor, now));
+            state.with_view(id.tenant, |view| view.inherit(id.mirror, predecessor.mirror, now));
         }
     }
 
     /// Stops reads from a mirror whose token a daemon has refused, until one accepts the next token.
     pub(super) fn handle_refused_token(&self, id: MirrorKey) {
-        if let Some(registration) = self.lock().mirrors.get_mut(&id) {
-            registration.accepted_token = None;
-        }
+        self.lock().tokens.remove(id);
         self.with_mirror(id, |mirror, _| mirror.handle_refusal());
     }
 
@@ -394,8 +379,7 @@ impl ValueViews {
     pub(super) fn evict_idle(&self, id: MirrorKey) -> bool {
         let mut state = self.lock();
         let time = state.clock.time();
-        let token = state.mirrors.get(&id).and_then(|registration| registration.accepted_token.as_ref());
-        let has_expired = token.is_some_and(|token| token.has_expired(time.unix_ms));
+        let has_expired = state.tokens.get(id).is_some_and(|token| token.has_expired(time.unix_ms));
         state.keep_watched(id, time.now);
         let Some(mirror) = state.view(id.tenant).mirror(id.mirror) else { return true };
         if has_expired {

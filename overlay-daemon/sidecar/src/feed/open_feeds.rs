@@ -7,7 +7,7 @@ use overlay_protocol::time::Time;
 
 use super::upstream::Feed;
 
-/// The open feeds. Their readers own them, each at most two.
+/// The open feeds. This list keeps none of them alive.
 #[derive(Debug, Default)]
 pub(crate) struct OpenFeeds(Mutex<Vec<Weak<Feed>>>);
 

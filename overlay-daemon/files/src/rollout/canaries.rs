@@ -22,7 +22,7 @@ pub(super) fn widen(trial: &mut Trial, cohorts: &[Cohort<'_>], partners: Partner
 pub(super) fn replenish(trial: &mut Trial, cohorts: &[Cohort<'_>], partners: Partners<'_>) {
     let step = trial.step;
     let short: Vec<_> =
-        cohorts.iter().filter(|cohort| cohort.is_short(step) || gets_it_everywhere(cohort, partners)).collect();
+        cohorts.iter().filter(|cohort| cohort.needs_canaries(step) || gets_it_everywhere(cohort, partners)).collect();
     // The successor of a StatefulSet's pod has the same name, and would take the new version without being judged.
     let addressed: BTreeSet<_> = trial.canaries.values().map(|baseline| baseline.follower).collect();
     let has_namesake = cohorts.iter().flat_map(|cohort| &cohort.others).any(|pod| addressed.contains(&pod.follower));
@@ -35,7 +35,7 @@ pub(super) fn replenish(trial: &mut Trial, cohorts: &[Cohort<'_>], partners: Par
     for cohort in short {
         // A rolling update deletes the pods of the old template, which says nothing about the version.
         let is_unexplained = cohort.pods().any(|pod| lost.contains(&pod.template) && !pod.is_being_replaced);
-        if is_unexplained && cohort.is_short(step) {
+        if is_unexplained && cohort.needs_canaries(step) {
             *trial.losses.entry(cohort.id).or_default() += 1;
         }
         choose(trial, cohort, partners);
@@ -61,9 +61,9 @@ fn choose(trial: &mut Trial, cohort: &Cohort<'_>, partners: Partners<'_>) {
         return;
     }
     let count = if gets_it_everywhere(cohort, partners) {
-        cohort.limit.saturating_sub(cohort.canaries.len())
+        cohort.max_canaries.saturating_sub(cohort.canaries.len())
     } else {
-        cohort.vacancies(trial.step)
+        cohort.missing_canaries(trial.step)
     };
     let has_ready_pod = cohort.pods().any(|pod| pod.is_ready() && pod.report != PodReport::Incapable);
     let mut eligible = cohort.others.clone();

@@ -231,7 +231,7 @@ impl Judge {
         let mut cohorts: Vec<_> = cohorts.into_values().take(MAX_TEMPLATES).collect();
         let limit = MAX_CANARIES / cohorts.len().max(1);
         for cohort in &mut cohorts {
-            cohort.limit = limit;
+            cohort.max_canaries = limit;
         }
         self.downtime.review(trial, &mut cohorts, inputs.facts.now);
         cohorts
@@ -264,7 +264,7 @@ impl Judge {
 }
 
 fn observation_time(cohorts: &[Cohort<'_>], partners: Partners<'_>) -> Duration {
-    let judged = cohorts.iter().filter(|cohort| !cohort.is_ignored).flat_map(Cohort::judged);
+    let judged = cohorts.iter().filter(|cohort| !cohort.is_ignored).flat_map(Cohort::tested);
     partners.observation_time(judged.map(|(pod, _)| pod.probe_time).max().unwrap_or_default())
 }
 
@@ -275,7 +275,7 @@ fn next_step(step: usize, cohorts: &[Cohort<'_>], partners: Partners<'_>) -> Opt
     if deciding.is_empty() || !deciding.iter().all(|cohort| cohort.passes(step, time)) {
         return None;
     }
-    let adds_canary = |later: &usize| deciding.iter().any(|cohort| cohort.vacancies(*later) > 0);
+    let adds_canary = |later: &usize| deciding.iter().any(|cohort| cohort.missing_canaries(*later) > 0);
     Some((step + 1..partners.steps()).find(adds_canary).unwrap_or(ALL_STEPS))
 }
 

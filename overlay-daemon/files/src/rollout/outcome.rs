@@ -33,7 +33,7 @@ impl Outcome {
         if let Some(lagging) = deciding.iter().find(|cohort| !cohort.passes(trial.step, Duration::ZERO)) {
             return Self::Waiting(obstacle(lagging));
         }
-        let judged = deciding.iter().flat_map(|cohort| cohort.judged());
+        let judged = deciding.iter().flat_map(|cohort| cohort.tested());
         let healthy: Vec<_> = judged.filter(|(_, verdict)| matches!(verdict, Verdict::Healthy(_))).collect();
         let who = match (&healthy[..], ignored.first()) {
             ([], Some(cohort)) => return Self::Waiting(obstacle(cohort)),
@@ -70,7 +70,7 @@ impl Outcome {
 
 /// Why too few pods of a cohort are healthy with the new version.
 pub(super) fn obstacle(cohort: &Cohort<'_>) -> String {
-    for (pod, verdict) in cohort.judged() {
+    for (pod, verdict) in cohort.tested() {
         match verdict {
             Verdict::Awaited(_) if pod.phase == Phase::Pending => return format!("{} has not started", pod.name),
             Verdict::Awaited(missing) | Verdict::Overdue(missing) => return format!("{} {missing}", pod.name),

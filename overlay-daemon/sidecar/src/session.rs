@@ -78,8 +78,8 @@ async fn connect(sidecar: &Sidecar) -> Result<Tunnel, Problem> {
     Ok(Tunnel::new(sidecar.metrics.sessions().observe(connection), own_memory, (permit, counted, buffer)))
 }
 
-/// Evicts reclaimable memory until a tunnel and its receive buffer fit, or refuses with 503. However large the buffer is, the
-/// client has nothing to split, so the refusal is not that of a large request.
+/// Evicts reclaimable memory until a tunnel and its receive buffer fit, or refuses with 503. However large the buffer
+/// is, the client has nothing to split, so the refusal is not that of a large request.
 fn evict_for_buffer(budget: &Budget, buffer_bytes: usize) -> Result<(), Problem> {
     let admitted = budget.evict_and_admit(Priority::Lasting, Tunnel::BYTES + buffer_bytes);
     admitted.map(drop).ok_or_else(|| memory::used_up(budget))

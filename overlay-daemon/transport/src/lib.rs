@@ -13,8 +13,8 @@
 //! Each of them but the Unix socket returns a [`Connection`] with the identity of the other side.
 //!
 //! The crate also has plain sockets ([`listen`], [`socket`]), and the rest of what a daemon and the client library both
-//! need of the [`system`]. `overlay-client` depends on it, so it must not depend on an HTTP server or on a parser of command
-//! lines.
+//! need of the [`system`]. `overlay-client` depends on it, so it must not depend on an HTTP server or on a parser of
+//! command lines.
 
 pub mod system;
 pub mod listen;

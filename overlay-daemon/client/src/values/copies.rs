@@ -1,7 +1,7 @@
 //! Keeps the copies of a client's tokens alive between reads, and counts the reads.
 //!
-//! A mirror ends with its last owner, and a read owns it only for a moment. So the client owns each copy too, until the copy
-//! has evicted all its keys or its token is refused.
+//! A mirror ends with its last owner, and a read owns it only for a moment. So the client owns each copy too, until the
+//! copy has evicted all its keys or its token is refused.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

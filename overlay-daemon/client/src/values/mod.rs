@@ -9,9 +9,9 @@
 //! A token's *copy* is a mirror whose keys follow what is used with that token. It answers reads and lists too, if the
 //! application has called [`Values::with_copy`].
 //!
-//! Both paths pass what they learn to the *view* of their tenant, which holds that tenant's mirrors and latest answers. That is
-//! why a client sees its own writes, and never an older version after a newer one, although its sessions may be with
-//! different daemons.
+//! Both paths pass what they learn to the *view* of their tenant, which holds that tenant's mirrors and latest answers.
+//! That is why a client sees its own writes, and never an older version after a newer one, although its sessions may be
+//! with different daemons.
 //!
 //! | Files | Job |
 //! | --- | --- |

@@ -1,4 +1,5 @@
-//! What bounds the requests for values, and the sessions that mirrors lend to them. Other sessions come from the client's pool.
+//! What bounds the requests for values, and the sessions that mirrors lend to them. Other sessions come from the
+//! client's pool.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

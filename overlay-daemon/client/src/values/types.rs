@@ -1,4 +1,5 @@
-//! The types that requests for values take and return. They wrap the types of `overlay-protocol`, which may change in any version.
+//! The types that requests for values take and return. They wrap the types of `overlay-protocol`, which may change in
+//! any version.
 
 use std::time::{Duration, SystemTime};
 

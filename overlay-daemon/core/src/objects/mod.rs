@@ -5,10 +5,10 @@
 //! the mesh when a client asks for it, fetches it piece by piece as in BitTorrent, and holds a *cached copy* for a
 //! while.
 //!
-//! The [`Engine`] stands beside the [`Daemon`](crate::daemon::Daemon), and the shell runs it on a thread of its own, so that
-//! no message waits for a hash or a disk. The `Daemon` owns sessions and tokens. It passes on what happens on the streams
-//! of objects as [`Event`]s, and carries out the engine's [`Command`]s. The engine knows a peer only by its *peer
-//! streams*: one for each tenant, which the `Daemon` opens and closes.
+//! The [`Engine`] stands beside the [`Daemon`](crate::daemon::Daemon), and the shell runs it on a thread of its own, so
+//! that no message waits for a hash or a disk. The `Daemon` owns sessions and tokens. It passes on what happens on the
+//! streams of objects as [`Event`]s, and carries out the engine's [`Command`]s. The engine knows a peer only by its
+//! *peer streams*: one for each tenant, which the `Daemon` opens and closes.
 //!
 //! Each module depends only on those above it:
 //!

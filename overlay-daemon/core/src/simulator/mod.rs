@@ -3,8 +3,9 @@
 //! The mesh promises that a subscriber has every message, or is told that it may lack some. What breaks that promise
 //! is usually a rare order of crashes, partitions and restarts, which a test with real processes seldom meets and
 //! cannot repeat. So the simulator runs the real [`crate::daemon::Daemon`], [`overlay_protocol::client::subscriber`] and
-//! [`overlay_protocol::client::feeds`] on a simulated network. A seed decides everything, and the clock jumps to the next event. The checks compare what applications were
-//! told with what really happened, and never trust a daemon's own bookkeeping.
+//! [`overlay_protocol::client::feeds`] on a simulated network. A seed decides everything, and the clock jumps to the
+//! next event. The checks compare what applications were told with what really happened, and never trust a daemon's own
+//! bookkeeping.
 //!
 //! | Variable | Effect |
 //! | --- | --- |

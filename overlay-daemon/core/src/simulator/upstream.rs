@@ -1,5 +1,5 @@
-//! The real [`overlay_protocol::client::feeds`] decides which application of a sidecar reads which feed. It leaves the sessions to
-//! its shell. This module is that shell, as the sidecar's `feed/upstream.rs` is with tasks.
+//! The real [`overlay_protocol::client::feeds`] decides which application of a sidecar reads which feed. It leaves the
+//! sessions to its shell. This module is that shell, as the sidecar's `feed/upstream.rs` is with tasks.
 
 use std::collections::BTreeMap;
 use std::ops::DerefMut;

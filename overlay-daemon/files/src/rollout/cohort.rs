@@ -1,7 +1,8 @@
 //! A *cohort* is the pods of one workload, or with `newTemplates: Latest` those of one pod template.
 //!
 //! A new version may harm only one cohort. So each cohort gets canaries of its own, and must pass each step by itself.
-//! For example, a step of 20 % gives a cohort of 100 ready pods 20 canaries, and it passes when 18 of them have stayed healthy.
+//! For example, a step of 20 % gives a cohort of 100 ready pods 20 canaries, and it passes when 18 of them have stayed
+//! healthy.
 
 use std::time::Duration;
 
@@ -100,8 +101,8 @@ impl<'a> Cohort<'a> {
 /// Whether a pod counts when a step is given as a percentage of the pods.
 ///
 /// It must be ready, because a standby pod never becomes ready, and so could never pass. It must also be able to get a new
-/// version. A pod that has sent no report still counts. Otherwise, an outage of the mesh would shrink the step, and a version
-/// could pass with fewer canaries than the user has asked for.
+/// version. A pod that has sent no report still counts. Otherwise, an outage of the mesh would shrink the step, and a
+/// version could pass with fewer canaries than the user has asked for.
 fn counts_for_steps(pod: &Pod) -> bool {
     pod.is_ready() && pod.report != PodReport::Incapable
 }

@@ -1,7 +1,7 @@
 //! Shares subscriptions to the mesh among the subscriptions of applications.
 //!
-//! [`overlay_protocol::client::feeds`] decides which application reads which feed. The tasks, sessions and timers are here. If the
-//! task of a feed panics, its readers resume in a replay, and are not current until that has caught up.
+//! [`overlay_protocol::client::feeds`] decides which application reads which feed. The tasks, sessions and timers are
+//! here. If the task of a feed panics, its readers resume in a replay, and are not current until that has caught up.
 
 mod session_memory;
 mod resources;

@@ -1,7 +1,7 @@
 //! Finds the feeds that a subscription may share, and opens new ones.
 //!
-//! A subscription shares only the feeds of its own token, so that it gets nothing that a daemon has not granted to that token.
-//! Two tokens count as the same only if their bytes are equal.
+//! A subscription shares only the feeds of its own token, so that it gets nothing that a daemon has not granted to that
+//! token. Two tokens count as the same only if their bytes are equal.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -110,7 +110,8 @@ impl Body {
     }
 }
 
-/// Adds `more` to what is `counted` for a request, which is `bytes`. So large a request might never fit beside the reclaimable memory.
+/// Adds `more` to what is `counted` for a request, which is `bytes`. So large a request might never fit beside the
+/// reclaimable memory.
 fn grow(sidecar: &Sidecar, counted: &mut CountedBytes, bytes: usize, more: usize) -> Result<(), Problem> {
     if more > 0 {
         memory::check_capacity(&sidecar.budget, bytes + more)?;

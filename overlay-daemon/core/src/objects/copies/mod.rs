@@ -307,8 +307,8 @@ impl Copies {
         cx.peer_streams.broadcast(key.tenant, &ObjectRecord::Gone(key.name));
     }
 
-    /// Drops the objects whose lifetime is over, those whose `put` was abandoned, and cached copies that nobody has read for
-    /// their time. Such a copy may be the last one, so a keeper check comes first.
+    /// Drops the objects whose lifetime is over, those whose `put` was abandoned, and cached copies that nobody has
+    /// read for their time. Such a copy may be the last one, so a keeper check comes first.
     pub(super) fn expire(&mut self, cx: &mut Context) {
         let now = cx.time.now;
         let mut expired = Vec::new();

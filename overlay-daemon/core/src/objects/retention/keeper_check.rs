@@ -1,6 +1,6 @@
 //! Both keepers of an object may fail together, and a cached copy is then the last one. So a daemon checks that a cached
-//! object still has a keeper: after a peer stream has ended, after the daemon's start, and before the copy expires. A census
-//! asks the peers, and then the whole mesh. If it finds no keeper, this daemon becomes one.
+//! object still has a keeper: after a peer stream has ended, after the daemon's start, and before the copy expires. A
+//! census asks the peers, and then the whole mesh. If it finds no keeper, this daemon becomes one.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Tests values in simulated meshes. The clients run the real [`overlay_protocol::client::values::View`] and [`overlay_protocol::client::values::Write`], and
-//! are judged only by what their applications are told.
+//! Tests values in simulated meshes. The clients run the real [`overlay_protocol::client::values::View`] and
+//! [`overlay_protocol::client::values::Write`], and are judged only by what their applications are told.
 //!
 //! | Modules | Subject |
 //! | --- | --- |

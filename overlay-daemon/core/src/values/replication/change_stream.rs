@@ -1,12 +1,12 @@
 //! Answers one comparison of a peer: first with the entries in which the two tables differ, and then with every change.
 //!
-//! At most `WINDOW` records may be unacknowledged. A change stream never resends: if the peer misses a number, it sends another
-//! comparison, and a new change stream replaces this one.
+//! At most `WINDOW` records may be unacknowledged. A change stream never resends: if the peer misses a number, it sends
+//! another comparison, and a new change stream replaces this one.
 //!
-//! A queue for each peer would grow without bound behind a slow link. So a change stream only has a position in each of three
-//! sequences: the entries, the notes and the write counts. Each change gets the next position of its sequence, and the
-//! last position is the *head*. The change stream sends the sequences in that order. A peer that gets a note or a count
-//! therefore has all entries that came before it.
+//! A queue for each peer would grow without bound behind a slow link. So a change stream only has a position in each of
+//! three sequences: the entries, the notes and the write counts. Each change gets the next position of its sequence,
+//! and the last position is the *head*. The change stream sends the sequences in that order. A peer that gets a note or
+//! a count therefore has all entries that came before it.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -65,8 +65,8 @@ pub(crate) struct OwnStatus {
     pub(crate) purge: PurgeAgreement,
 }
 
-/// A moment at which the change stream had sent everything. Once the peer acknowledges record `number`, it has everything up to
-/// these positions.
+/// A moment at which the change stream had sent everything. Once the peer acknowledges record `number`, it has
+/// everything up to these positions.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Checkpoint {
     /// The number of the last record until then.
@@ -118,7 +118,8 @@ pub(crate) struct ChangeStream {
 }
 
 impl ChangeStream {
-    /// Starts a change stream. The peer has chosen `first_number`, so that it can tell these records from an earlier change stream's.
+    /// Starts a change stream. The peer has chosen `first_number`, so that it can tell these records from an earlier
+    /// change stream's.
     ///
     /// `acknowledged` is the peer's last checkpoint in an earlier change stream. Notes are not compared, so they go on from
     /// there. Write counts are not compared either, and are all sent again.
@@ -162,7 +163,8 @@ impl ChangeStream {
         self.offer.handle_want(want);
     }
 
-    /// Makes the change stream offer the unsent entries up to the store's `head`, because the peer may get them elsewhere first.
+    /// Makes the change stream offer the unsent entries up to the store's `head`, because the peer may get them
+    /// elsewhere first.
     pub(crate) fn offer_until(&mut self, head: u64) {
         self.offers_until = head;
     }
@@ -182,8 +184,8 @@ impl ChangeStream {
         }
     }
 
-    /// Makes the change stream report the status again, even if that has not changed. The replica calls this after its clock has
-    /// jumped, so that the peer gets a record with the new time.
+    /// Makes the change stream report the status again, even if that has not changed. The replica calls this after its
+    /// clock has jumped, so that the peer gets a record with the new time.
     pub(crate) fn repeat_status(&mut self) {
         self.reported = None;
     }

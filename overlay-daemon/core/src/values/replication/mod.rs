@@ -4,9 +4,9 @@
 //! exchange is:
 //!
 //! 1. A daemon sends a *comparison*, which has the digests of its table.
-//! 2. The peer starts a *change stream* of numbered *records*: first the entries that differ, and then every change. Whenever it
-//!    has no more to send, it adds its status, called a *progress*. Entries that the daemon may well have are first
-//!    listed in an *offer*, and sent only if it *wants* them.
+//! 2. The peer starts a *change stream* of numbered *records*: first the entries that differ, and then every change.
+//!    Whenever it has no more to send, it adds its status, called a *progress*. Entries that the daemon may well have
+//!    are first listed in an *offer*, and sent only if it *wants* them.
 //! 3. The daemon merges the entries, and acknowledges the records. If a number is missing, it sends a new comparison.
 //!
 //! A peer's acknowledgement confirms a write. A *flush* sends what is owed to the peers, and a *review*, once in each

@@ -1,7 +1,8 @@
-//! The sender's side of offers: a change stream lists the entries that its peer may well have, and sends only the wanted ones.
+//! The sender's side of offers: a change stream lists the entries that its peer may well have, and sends only the
+//! wanted ones.
 //!
-//! An offer costs a round trip, so new writes are sent without one. A change stream sends nothing while it awaits the answer,
-//! and then the wanted entries first. Whatever follows them is therefore still behind all earlier entries.
+//! An offer costs a round trip, so new writes are sent without one. A change stream sends nothing while it awaits the
+//! answer, and then the wanted entries first. Whatever follows them is therefore still behind all earlier entries.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,6 @@
-//! The sending half of a link: starts a change stream for each comparison that the peer sends, and remembers how much the peer
-//! has acknowledged. A write is confirmed, and a drain may end, only on the strength of these acknowledgements.
+//! The sending half of a link: starts a change stream for each comparison that the peer sends, and remembers how much
+//! the peer has acknowledged. A write is confirmed, and a drain may end, only on the strength of these
+//! acknowledgements.
 
 use std::ops::Range;
 
@@ -12,11 +13,12 @@ use crate::values::storage::accounting::BUCKETS;
 
 #[derive(Debug, Default)]
 pub(crate) struct Outbound {
-    /// A comparison whose change stream has not started yet. `poll` starts the change stream, because only `poll` is given the table.
+    /// A comparison whose change stream has not started yet. `poll` starts the change stream, because only `poll` is
+    /// given the table.
     comparison: Option<Comparison>,
     change_stream: Option<ChangeStream>,
-    /// The last checkpoint that the peer has acknowledged while it had room. It outlasts the change stream: digests cover only
-    /// entries, so the next change stream resumes the table's notes from here.
+    /// The last checkpoint that the peer has acknowledged while it had room. It outlasts the change stream: digests
+    /// cover only entries, so the next change stream resumes the table's notes from here.
     acknowledged: Checkpoint,
     /// The total position of the last checkpoint that the peer has acknowledged with room, and while not draining.
     confirmed_position: u64,

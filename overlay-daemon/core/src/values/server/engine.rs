@@ -3,8 +3,8 @@
 //! The `handle_*` methods only change state. [`Engine::flush`] then works out what peers and clients have to be sent,
 //! so that a burst of changes costs one pass.
 //!
-//! Objects belong to the object engine in `crate::objects`. The `Daemon` passes it the `Event`s of the `poll_*` methods, so that
-//! it keeps the objects that values name.
+//! Objects belong to the object engine in `crate::objects`. The `Daemon` passes it the `Event`s of the `poll_*`
+//! methods, so that it keeps the objects that values name.
 
 use overlay_protocol::config::ValueLimits;
 use overlay_protocol::grant::{Action, Grant};

@@ -10,8 +10,9 @@
 //! | replay | at a position | as fast as its fastest reader reads | resume, or fell out of a buffer |
 //!
 //! The topics of a feed never change. A subscription with other topics opens a live feed for all of them. Every
-//! subscription moves to the newest live feed of its token once it may [join](crate::client::subscriber::Buffer::seek) that, and a
-//! feed ends with its last reader. A token has at most [`MAX_LIVE`] live feeds: a further one *retires* the oldest.
+//! subscription moves to the newest live feed of its token once it may [join](crate::client::subscriber::Buffer::seek)
+//! that, and a feed ends with its last reader. A token has at most [`MAX_LIVE`] live feeds: a further one *retires* the
+//! oldest.
 
 mod topics;
 mod interest;

@@ -16,11 +16,11 @@
 //! | [`admission`] | quotas and bottlenecks |
 //! | [`outbox`] | what a session still has to send |
 //! | [`failure_domain`], [`gossip`] | which daemons fail together; messages between daemons |
-//! | [`objects`] | objects between them |
+//! | [`objects`] | large contents by their hash: where they are stored, and how they travel |
 //! | [`values`] | the current value of each key |
 //! | [`readiness`] | whether the daemon is ready, and whether it sheds writes |
 //! | [`members`] | the mesh as one daemon sees it |
-//! | [`daemon`] | a whole daemon |
+//! | [`daemon`] | sessions and their requests, which it passes to the modules above |
 
 #![cfg_attr(test, allow(clippy::single_range_in_vec_init, reason = "tests compare lists of ranges"))]
 

@@ -3,6 +3,14 @@
 //! A disk can fill up, fail, or return other bytes than were written, and none of that may reach a reader or break a
 //! promise to a peer. So each piece from the disk is verified, a damaged copy is dropped, and a daemon promises to keep
 //! a copy on its disk only after it has written that into the copy's manifest.
+//!
+//! | Module | Subject |
+//! | --- | --- |
+//! | `role` | Whether this daemon keeps a copy, or only caches it |
+//! | `swarm` | Which pieces of an unfinished copy to request from which peer |
+//! | `disk`, `store` | The files of a copy, and its bytes in memory or on the disk |
+//! | `local_copy` | One copy |
+//! | `capacity` | Whether a new object fits, and what is evicted for it |
 
 pub(super) mod role;
 pub(super) mod swarm;

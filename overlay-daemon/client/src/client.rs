@@ -7,13 +7,13 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::FutureExt;
+use overlay_protocol::client::subscriber::Start;
 use overlay_protocol::config::{KeyExchange, Tls};
 use overlay_protocol::identity::{TenantId, Topic, TopicFilter};
 use overlay_protocol::message::MessageId;
-use overlay_protocol::subscriber::Start;
-use overlay_sync::ByteCounter;
+use overlay_shared_state::ByteCounter;
 use overlay_transport::credentials::{ClientKeyReader, KmsError};
-use overlay_transport::restart::catch_panic;
+use overlay_transport::system::restart::catch_panic;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -58,8 +58,9 @@ struct Shared {
     connector: Arc<Connector>,
     backlog: Arc<Backlog>,
     nonces: Nonces,
-    values: OnceLock<Arc<values::Cache>>,
+    values: OnceLock<Arc<values::ValueViews>>,
     copies: Arc<values::Copies>,
+    value_sessions: Arc<values::RequestSessions>,
     caches: CacheRegistry,
     /// None until it is first needed.
     publisher: Mutex<Option<PublisherTask>>,
@@ -139,6 +140,7 @@ impl Client {
                 nonces: Nonces::default(),
                 values: OnceLock::new(),
                 copies: Arc::default(),
+                value_sessions: Arc::default(),
                 caches,
                 publisher: Mutex::default(),
             }),
@@ -359,9 +361,16 @@ impl Client {
     /// Sets, gets and watches values, with this client's token and tenant.
     #[must_use]
     pub fn values(&self) -> Values {
-        let Shared { connector, values, copies, .. } = &*self.shared;
-        let cache = values.get_or_init(|| Arc::new(values::Cache::new(connector.clock)));
-        Values::new(Arc::clone(connector), Arc::clone(cache), Arc::clone(copies), self.token.clone(), self.tenant)
+        let Shared { connector, values, copies, value_sessions, .. } = &*self.shared;
+        let views = values.get_or_init(|| Arc::new(values::ValueViews::new(connector.clock)));
+        Values::new(
+            Arc::clone(connector),
+            Arc::clone(views),
+            Arc::clone(copies),
+            Arc::clone(value_sessions),
+            self.token.clone(),
+            self.tenant,
+        )
     }
 
     /// Closes the session for publishing. Messages without an answer are given up: await their receipts first.

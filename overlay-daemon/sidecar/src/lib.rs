@@ -27,21 +27,19 @@ use std::time::Duration;
 use anyhow::Context;
 use futures::future::{OptionFuture, join};
 use overlay_client::{Client, TokenFile};
-use overlay_service::budget::{Allocator, Budget};
-use overlay_service::http::{self, Limits, WhenFull};
-use overlay_service::signals::{Signals, TERMINATION};
-use overlay_sync::ByteCounter;
+use overlay_process::budget::{Allocator, Budget};
+use overlay_process::http::{self, Limits, WhenFull};
+use overlay_process::signals::{Signals, TERMINATION};
+use overlay_shared_state::ByteCounter;
 use overlay_transport::DescriptorLimit;
 use overlay_transport::listen;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-pub mod format;
-
 mod problem;
 mod memory;
 mod receive_buffers;
-mod outbox;
+mod unwritten;
 mod authorization;
 mod pod_token;
 mod bodies;
@@ -61,7 +59,7 @@ mod object_turns;
 mod objects;
 mod values;
 mod calls;
-mod caches;
+mod reclaimable;
 mod session_health;
 mod session;
 mod credentials;
@@ -74,14 +72,14 @@ mod cap_log;
 #[cfg(test)]
 mod steps;
 
-use caches::Caches;
 pub use credentials::CredentialFiles;
 pub use event::OctetStream;
-use feed::{Feeds, OpenFeeds};
+use feed::{FeedRegistry, OpenFeeds};
 use idempotency::Idempotency;
 use metrics::Metrics;
 use pod_token::PodToken;
 use readiness::Readiness;
+use reclaimable::ReclaimableMemory;
 use subscriptions::Subscriptions;
 
 /// How long requests that have begun go on after SIGTERM. Supervisors allow 5 s or more for the whole stop.
@@ -139,7 +137,7 @@ struct Sidecar {
     content_cache: Arc<values::ContentCache>,
     pages: values::Pages,
     idempotency: Arc<Idempotency>,
-    feeds: Arc<Feeds>,
+    feeds: Arc<FeedRegistry>,
     subscriptions: Subscriptions,
     pod_token: Arc<PodToken>,
     object_turns: Arc<object_turns::Turns>,
@@ -171,9 +169,9 @@ pub async fn run(options: Options, client: Client) -> anyhow::Result<()> {
     let bind = |address| listen::tcp(address).with_context(|| format!("cannot listen on {address} (--metrics-listen)"));
     let metrics_listener = metrics_listen.map(bind).transpose()?;
     if let Some(listener) = &metrics_listener {
-        overlay_service::stderr::print_line(format_args!("metrics on http://{}/metrics", listener.local_addr()?));
+        overlay_process::stderr::print_line(format_args!("metrics on http://{}/metrics", listener.local_addr()?));
     }
-    overlay_service::stderr::print_line(format_args!("listening on http://{}", listener.local_addr()?));
+    overlay_process::stderr::print_line(format_args!("listening on http://{}", listener.local_addr()?));
     let cancel = CancellationToken::new();
     let drained = CancellationToken::new();
     let metrics = Arc::new(Metrics::new()?);
@@ -181,10 +179,15 @@ pub async fn run(options: Options, client: Client) -> anyhow::Result<()> {
     let content_cache = Arc::new(values::ContentCache::new(&counter));
     let idempotency = Arc::new(Idempotency::new(max_idempotency_keys, &counter));
     let open_feeds = Arc::new(OpenFeeds::default());
-    let caches =
-        Caches::new(&counter, &client, Arc::clone(&content_cache), Arc::clone(&idempotency), Arc::clone(&open_feeds));
-    let budget = Arc::new(Budget::of_process(counter, memory_limit.map(NonZeroU64::get), allocator, caches));
-    caches::count_values(&client.values(), &budget);
+    let reclaimable = ReclaimableMemory::new(
+        &counter,
+        &client,
+        Arc::clone(&content_cache),
+        Arc::clone(&idempotency),
+        Arc::clone(&open_feeds),
+    );
+    let budget = Arc::new(Budget::of_process(counter, memory_limit.map(NonZeroU64::get), allocator, reclaimable));
+    reclaimable::count_values(&client.values(), &budget);
     let pod_token = PodToken::new(pod_token);
     let sidecar = Arc::new(Sidecar {
         client: client.clone(),
@@ -195,7 +198,7 @@ pub async fn run(options: Options, client: Client) -> anyhow::Result<()> {
         content_cache,
         pages: values::Pages::default(),
         idempotency,
-        feeds: Arc::new(Feeds::new(
+        feeds: Arc::new(FeedRegistry::new(
             client.clone(),
             Arc::clone(&pod_token),
             octet_stream,

@@ -9,8 +9,8 @@ use axum::http::header::{CONNECTION, UPGRADE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use overlay_client::TUNNEL_PROTOCOL;
-use overlay_service::budget::{Budget, Priority};
-use overlay_service::http::Tunnel;
+use overlay_process::budget::{Budget, Priority};
+use overlay_process::http::Tunnel;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -78,8 +78,8 @@ async fn connect(sidecar: &Sidecar) -> Result<Tunnel, Problem> {
     Ok(Tunnel::new(sidecar.metrics.sessions().observe(connection), own_memory, (permit, counted, buffer)))
 }
 
-/// Evicts caches until a tunnel and its receive buffer fit, or refuses with 503. However large the buffer is, the
-/// client has nothing to split, so the refusal is not that of a large request.
+/// Evicts reclaimable memory until a tunnel and its receive buffer fit, or refuses with 503. However large the buffer
+/// is, the client has nothing to split, so the refusal is not that of a large request.
 fn evict_for_buffer(budget: &Budget, buffer_bytes: usize) -> Result<(), Problem> {
     let admitted = budget.evict_and_admit(Priority::Lasting, Tunnel::BYTES + buffer_bytes);
     admitted.map(drop).ok_or_else(|| memory::used_up(budget))
@@ -87,7 +87,7 @@ fn evict_for_buffer(budget: &Budget, buffer_bytes: usize) -> Result<(), Problem>
 
 #[cfg(test)]
 mod tests {
-    use overlay_sync::ByteCounter;
+    use overlay_shared_state::ByteCounter;
 
     use super::*;
     use crate::receive_buffers::MAX_LARGE_BYTES;

@@ -9,8 +9,8 @@ use axum::http::header::ACCEPT;
 use axum::http::{HeaderMap, Method};
 use axum::response::{IntoResponse, Response};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use overlay_protocol::subscriber::Position;
-use overlay_sync::CountedBytes;
+use overlay_protocol::client::subscriber::Position;
+use overlay_shared_state::CountedBytes;
 use tokio::task::yield_now;
 
 use super::Sidecar;
@@ -23,11 +23,11 @@ use super::framing::Framing;
 use super::heartbeat::{Heartbeat, Waited};
 use super::memory;
 use super::metrics::OpenSubscription;
-use super::outbox::Outbox;
 use super::parameters::{Packs, Parameters};
 use super::problem::Problem;
 use super::readiness::Member;
 use super::subscriptions::Permit;
+use super::unwritten::UnwrittenBytes;
 use super::warning;
 
 const HOW_TO_PUBLISH: &str = "POST /messages subscribes, and its body is a form. To publish, use POST /topics/TOPIC";
@@ -75,7 +75,7 @@ pub(super) async fn subscribe(
     let heartbeat = Heartbeat::new(heartbeat, sidecar.subscriptions.stopping.clone());
     let metrics = OpenSubscription::new(Arc::clone(&sidecar.metrics));
     let readiness = Member::new(Arc::clone(&sidecar.readiness), doubt);
-    let outbox = Outbox::new(&sidecar.budget, &own_memory);
+    let unwritten = UnwrittenBytes::new(&sidecar.budget, &own_memory);
     let memory = own_memory.count(0);
     let events = Box::new(Events {
         metrics,
@@ -86,7 +86,7 @@ pub(super) async fn subscribe(
         memory,
         framing,
         heartbeat,
-        outbox,
+        unwritten,
         stage: Stage::Open,
         permit,
     });
@@ -116,7 +116,7 @@ struct Events {
     memory: CountedBytes,
     framing: Framing,
     heartbeat: Heartbeat,
-    outbox: Outbox,
+    unwritten: UnwrittenBytes,
     stage: Stage,
     metrics: OpenSubscription,
     readiness: Member,
@@ -136,10 +136,10 @@ impl Events {
                 return Some((Err(io::ErrorKind::ConnectionAborted.into()), self));
             }
         }
-        self.outbox.ready().await;
+        self.unwritten.ready().await;
         let next =
             if self.framing.is_within_message() { None } else { Some(self.heartbeat.wait(self.reader.next()).await) };
-        let mut chunks = Chunks::within(self.outbox.part_bytes());
+        let mut chunks = Chunks::within(self.unwritten.part_bytes());
         match next {
             Some(next) => self.write(next, &mut chunks),
             None => self.framing.resume(&self.position, &mut chunks),
@@ -149,7 +149,7 @@ impl Events {
             self.write(Waited::Ready(next), &mut chunks);
         }
         self.memory.set(self.reader.flow_bytes() + self.framing.own_bytes());
-        Some((Ok(chunks.finish_in(&self.outbox)), self))
+        Some((Ok(chunks.finish_in(&self.unwritten)), self))
     }
 
     fn may_batch(&self) -> bool {

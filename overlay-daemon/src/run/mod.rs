@@ -1,15 +1,15 @@
 //! `overlay-daemon run`: starts all tasks of a daemon, runs them until a signal, and drains.
 //!
 //! ```text
-//! Prepared::new   read the configuration, and confine the process before any thread starts
-//! start           bind the listeners, connect the tasks with channels, and start them
-//! Daemon::run     wait for SIGTERM or SIGINT, and drain
+//! Prepared::new        read the configuration, and confine the process before any thread starts
+//! start                bind the listeners, connect the tasks with channels, and start them
+//! RunningDaemon::run   wait for SIGTERM or SIGINT, and drain
 //! ```
 
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use overlay_service::signals::{Signals, TERMINATION};
+use overlay_process::signals::{Signals, TERMINATION};
 
 use crate::runtime::RuntimeHandles;
 

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use overlay_core::failure_domain::Proximity;
-use overlay_core::transfer::{Command, Engine, Event, Purpose, StreamId};
+use overlay_core::objects::{Command, Engine, Event, Purpose, StreamId};
 use overlay_protocol::config::ObjectLimits;
 use overlay_protocol::control::Put;
 use overlay_protocol::identity::{Incarnation, TenantId};
@@ -68,7 +68,7 @@ static HONEST: LazyLock<Option<(Description, Vec<ObjectRecord>)>> = LazyLock::ne
     records.extend([
         ObjectRecord::Keep(Description { lease: Some(lease), ..description.clone() }),
         ObjectRecord::Lease(name, lease),
-        ObjectRecord::RollCall(census(1), vec![name]),
+        ObjectRecord::BulkCensus(census(1), vec![name]),
         ObjectRecord::Present(census(1), Counted::All, vec![name]),
     ]);
     Some((description, records))

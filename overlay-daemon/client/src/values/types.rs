@@ -1,10 +1,12 @@
-//! The types that requests for values take and return. They wrap the core's types, which may change in any version.
+//! The types that requests for values take and return. They wrap the types of `overlay-protocol`, which may change in
+//! any version.
 
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use overlay_protocol::client::values::{self, WriteId};
 use overlay_protocol::object::ObjectName;
-use overlay_protocol::values::{self, Entry, NEVER, Unknown, Version, WriteId};
+use overlay_protocol::values::{Entry, NEVER, Unknown, Version};
 
 use crate::doubt::Doubt;
 

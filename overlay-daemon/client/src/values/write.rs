@@ -1,13 +1,14 @@
 //! The requests that change values: of one key, of many keys, and of a whole prefix.
 //!
-//! All of them become one [`Write`] of the core. Content above 64 KiB is first uploaded as an object, and the write then
+//! All of them become one [`Write`]. Content above 64 KiB is first uploaded as an object, and the write then
 //! carries only the object's name and size.
 
 use std::pin::pin;
 
+use overlay_protocol::client::values::{Drafts, Write};
 use overlay_protocol::identity::{MAX_TOPIC_BYTES, Topic, TopicFilter};
 use overlay_protocol::object::ObjectName;
-use overlay_protocol::values::{Drafts, Entry, Kind, MAX_CONTENT_BYTES, Scope, Version, Write};
+use overlay_protocol::values::{Entry, Kind, MAX_CONTENT_BYTES, Scope, Version};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::error::{MALFORMED, ValueError};

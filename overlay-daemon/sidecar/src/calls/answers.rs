@@ -6,8 +6,8 @@ use axum::body::{Body, Bytes, HttpBody};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use futures::FutureExt;
-use overlay_service::budget::{Budget, Priority};
-use overlay_sync::{ByteCounter, CountedBytes};
+use overlay_process::budget::{Budget, Priority};
+use overlay_shared_state::{ByteCounter, CountedBytes};
 
 use super::frame;
 use crate::memory;
@@ -51,7 +51,7 @@ impl Answers {
     /// Adds the answer to the call with this index.
     pub(super) fn push(&mut self, call: usize, mut response: Response) {
         // Only the answer to a read has this header.
-        let is_value = response.headers().contains_key(crate::format::doubt::CURRENT);
+        let is_value = response.headers().contains_key(overlay_formats::doubt::CURRENT);
         let bytes = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
         if is_value && bytes > SMALL_BODY_BYTES {
             // The buffer may double.

@@ -16,8 +16,8 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use futures::stream::{self, FuturesUnordered};
 use futures::{Stream, StreamExt};
-use overlay_service::budget::{Budget, Priority};
-use overlay_sync::CountedBytes;
+use overlay_process::budget::{Budget, Priority};
+use overlay_shared_state::CountedBytes;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 

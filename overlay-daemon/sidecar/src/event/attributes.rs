@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use fluent_uri::{Uri, UriRef};
 use overlay_client::Headers;
-use overlay_service::excerpt::excerpt;
+use overlay_process::excerpt::excerpt;
 use serde_json::value::RawValue;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::format::json_line::ObjectWriter;
+use overlay_formats::json_line::ObjectWriter;
 
 /// The attribute that says where a subscription goes on after an event.
 pub(crate) const POSITION: &str = "overlayposition";

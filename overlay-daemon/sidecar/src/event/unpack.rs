@@ -6,11 +6,11 @@
 use std::io::Write;
 
 use bytes::Bytes;
+use overlay_formats::json_line::Syntax;
 use overlay_protocol::pack::{self, PackEvents};
 
 use super::data::CONTENT_TYPE;
 use super::line::{Line, PackLayout, Unescaped};
-use crate::format::json_line::Syntax;
 
 /// The events of a pack that are left to write.
 #[derive(Debug)]

@@ -12,13 +12,13 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use futures::FutureExt;
 use overlay_client::Client;
 use overlay_client::testing::{ScriptedDaemon, Tripwire, message};
+use overlay_protocol::client::feeds::Topics;
+use overlay_protocol::client::subscriber::{Position, Start, TableSizes};
 use overlay_protocol::control::{Follow, LaterOperation, parse};
 use overlay_protocol::counts::{Cause, Counts, Serial};
-use overlay_protocol::feeds::Topics;
 use overlay_protocol::frame::Frame;
 use overlay_protocol::identity::Incarnation;
 use overlay_protocol::record::{Label, Progress, Reached, Record};
-use overlay_protocol::subscriber::{Position, Start, TableSizes};
 use tempfile::TempDir;
 use tokio::net::UnixListener;
 use tokio::task::JoinSet;
@@ -33,7 +33,7 @@ const CLAIMS: &str =
     r#"{"aud":"spiffe://a/ns/b/overlaynode/m","sub":"c","tenants":["0"],"subscribe":["*"],"nbf":0,"exp":99999999999}"#;
 
 struct Test {
-    feeds: Arc<Feeds>,
+    feeds: Arc<FeedRegistry>,
     listener: UnixListener,
     tasks: JoinSet<()>,
     _folder: TempDir,
@@ -52,7 +52,7 @@ impl Test {
         });
         let listener = UnixListener::bind(&socket).unwrap();
         Self {
-            feeds: Arc::new(Feeds::new(
+            feeds: Arc::new(FeedRegistry::new(
                 Client::local(socket),
                 crate::pod_token::PodToken::new(None),
                 OctetStream::Base64,

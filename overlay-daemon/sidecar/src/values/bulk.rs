@@ -8,9 +8,11 @@ use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use overlay_client::{TopicFilter, ValueSet, Values};
+use overlay_formats::content_type::{JSON_LINES, essence};
+use overlay_formats::value_input::{Input, Layout, Loaded};
+use overlay_process::budget::Priority;
 use overlay_protocol::values::MAX_CONTENT_BYTES;
-use overlay_service::budget::Priority;
-use overlay_sync::CountedBytes;
+use overlay_shared_state::CountedBytes;
 use serde::Serialize;
 use serde_json::json;
 use tokio::sync::SemaphorePermit;
@@ -18,8 +20,6 @@ use tokio::sync::SemaphorePermit;
 use super::parameters::Parameters;
 use super::values;
 use crate::authorization::BearerToken;
-use crate::format::content_type::{JSON_LINES, essence};
-use crate::format::value_input::{Input, Layout, Loaded};
 use crate::object_turns::transfer_bytes;
 use crate::problem::Problem;
 use crate::{Sidecar, bodies, digest, memory};
@@ -110,7 +110,8 @@ impl Body {
     }
 }
 
-/// Adds `more` to what is `counted` for a request, which is `bytes`. So large a request might never fit beside the caches.
+/// Adds `more` to what is `counted` for a request, which is `bytes`. So large a request might never fit beside the
+/// reclaimable memory.
 fn grow(sidecar: &Sidecar, counted: &mut CountedBytes, bytes: usize, more: usize) -> Result<(), Problem> {
     if more > 0 {
         memory::check_capacity(&sidecar.budget, bytes + more)?;

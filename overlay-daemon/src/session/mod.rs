@@ -31,6 +31,7 @@ use tracing::Instrument;
 use crate::hub::Input;
 
 mod context;
+mod gathering;
 mod reader;
 mod task_end;
 mod writer;

@@ -11,9 +11,10 @@ use overlay_protocol::limits::WRITE_BYTES;
 use overlay_protocol::status::Reason;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::context::SessionContext;
+use super::gathering::{Gathering, PAUSE};
 use super::task_end::{CONNECTION_LOST, INVALID_FRAME, TaskEnd, WRITE_TIMEOUT};
 use crate::hub::Batch;
 
@@ -29,10 +30,17 @@ pub(super) async fn send_batches<W: AsyncWrite + Unpin>(
     mut next: oneshot::Receiver<Batch>,
     context: SessionContext,
 ) -> TaskEnd {
+    let mut gathering = Gathering::default();
     while let Ok(batch) = next.await {
+        let lane_depth = context.config.get().lane_depth_frames;
+        let pauses = gathering.handle_batch(&batch, lane_depth, Instant::now());
         if let Err(end) = send(batch, &mut write, &context).await {
             return end;
         }
+        if pauses {
+            sleep(PAUSE).await;
+        }
+        gathering.handle_ready(Instant::now());
         let (sender, batch) = oneshot::channel();
         next = batch;
         if context.idle_writers.send((id, sender)).await.is_err() {

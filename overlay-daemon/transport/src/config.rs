@@ -27,6 +27,8 @@ pub struct TransportConfig {
     pub max_read_bytes: u64,
     /// The largest size of a decompressed payload, as a multiple of its compressed size.
     pub decompression_ratio: u8,
+    /// How many frames can wait for a session's writer in one lane. The core enforces it.
+    pub lane_depth_frames: u32,
 }
 
 impl TransportConfig {
@@ -44,6 +46,7 @@ impl TransportConfig {
             // A quarter of the budget: the rest is for messages, queues and the sessions.
             max_read_bytes: overlay.memory_bytes / 4,
             decompression_ratio: overlay.decompression_ratio,
+            lane_depth_frames: config.gossip.lane_depth_frames,
         }
     }
 }

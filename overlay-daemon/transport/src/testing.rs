@@ -33,6 +33,7 @@ pub const CONFIG: TransportConfig = TransportConfig {
     max_pending: 4_096,
     max_read_bytes: 32 << 20,
     decompression_ratio: overlay_protocol::compress::MAX_RATIO,
+    lane_depth_frames: 256,
 };
 
 /// The keys of a daemon with a certificate from `ca`.

@@ -379,6 +379,7 @@ const TRANSPORT: TransportConfig = TransportConfig {
     idle_timeout: timeouts::ANSWER,
     max_handshakes: 1,
     decompression_ratio: MAX_RATIO,
+    lane_depth_frames: 0,
     max_pending: 1,
     max_read_bytes: u64::MAX,
 };

@@ -30,6 +30,7 @@ const CONFIG: TransportConfig = TransportConfig {
     max_pending: 64,
     max_read_bytes: 32 << 20,
     decompression_ratio: overlay_protocol::compress::MAX_RATIO,
+    lane_depth_frames: 256,
 };
 
 /// Sessions, and the hub's end of their channels.

@@ -125,12 +125,10 @@ impl Framing {
         }
     }
 
-    /// Begins to write the events of a pack, which lies between the two positions.
+    /// Begins to write the events of a pack, which lies between the two positions. It must have at least one.
     pub(super) fn pack(&mut self, events: Unpacked, before: &Position, after: &Position, chunks: &mut Chunks) {
-        if !events.is_finished() {
-            self.pack = Some(Box::new(OpenPack { events, position_before: before.to_string() }));
-            self.resume(after, chunks);
-        }
+        self.pack = Some(Box::new(OpenPack { events, position_before: before.to_string() }));
+        self.resume(after, chunks);
     }
 
     /// The problem is the data. Its members are attributes too, so that the event can be read as a problem.

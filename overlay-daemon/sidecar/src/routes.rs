@@ -29,6 +29,7 @@ const OPENAPI: &str = include_str!("openapi.json");
 
 /// Once `drained` is cancelled, requests that have no answer yet get an error.
 pub(super) fn all(sidecar: &Arc<Sidecar>, drained: &CancellationToken) -> Routes {
+    // The server and `/calls` each get a router and a shortcut, so that neither refers to itself.
     let shortcut = || FrequentRequests {
         sidecar: Arc::clone(sidecar),
         drained: drained.clone(),
@@ -150,7 +151,7 @@ async fn check_readiness(State(sidecar): State<Arc<Sidecar>>) -> Result<&'static
     sidecar.readiness.check()
 }
 
-/// The `more` routes are admitted like the others, and see to the sidecar's stop themselves.
+/// `more` has the route `/calls`, or nothing. When the sidecar stops, each of its calls gets the answer of its own route.
 fn router(sidecar: Arc<Sidecar>, drained: CancellationToken, more: Router<Arc<Sidecar>>) -> Router {
     let ignore_query = || middleware::from_fn(warning::ignore_query);
     Router::new()

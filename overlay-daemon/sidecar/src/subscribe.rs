@@ -167,13 +167,15 @@ impl Events {
             }
             Waited::Ready(Ok(Next::Item(item))) => {
                 self.metrics.count(&item);
-                if self.packs == Packs::Unpacked
-                    && let Item::Message { body, .. } = &item
-                    && let Some(events) = Unpacked::of(body)
-                {
-                    self.framing.pack(events, &position_before, position, chunks);
-                } else {
-                    self.framing.item(item, position, chunks);
+                let unpacked = match &item {
+                    Item::Message { body, .. } if self.packs == Packs::Unpacked => Unpacked::of(body),
+                    _ => None,
+                };
+                match unpacked {
+                    // Without a sign of life, a run of empty packs would look like a sidecar that hangs.
+                    Some(events) if events.is_finished() => self.framing.heartbeat(position, doubt, chunks),
+                    Some(events) => self.framing.pack(events, &position_before, position, chunks),
+                    None => self.framing.item(item, position, chunks),
                 }
             }
             Waited::Ready(Err(problem)) => {

@@ -135,6 +135,7 @@ fn a_malformed_call_lets_none_begin() -> Result<()> {
         (call("GET /values/k", json!({"a": "line\nbreak"}), ""), 400),
         (call("GET /values/k", many_headers.into(), ""), 400),
         (set.replace("\non", "\no"), 400),
+        (format!("{}\n", json!({"method": "PUT", "path": "/values/k", "body": "off"})), 400),
         (read("k").trim_end().to_owned(), 400),
         (read("k").repeat(256), 413),
     ] {
@@ -143,6 +144,7 @@ fn a_malformed_call_lets_none_begin() -> Result<()> {
         ensure!(answer.status() == status && (status == 413 || text.contains("call 1 ")), "{wrong:.100}: {text}");
     }
     ensure!(statuses(&pod.share(&vec![read("k"); 256])?) == [404; 256]);
+    ensure!(statuses(&pod.share(&[format!("\r\n{set}\n\n")])?) == [200]);
     ensure!(pod.share(&[])?.is_empty());
     Ok(())
 }

@@ -49,7 +49,7 @@ fn a_pack_arrives_as_its_events_unless_it_is_asked_for_whole() -> Result<()> {
     publish_pack(&target, "[]")?;
     publish_pack(&target, r#"{"no": "array"}"#)?;
     for text in &large {
-        publish_pack(&target, &json!([text, 1, text]).to_string())?;
+        publish_pack(&target, &format!("\u{feff}{}", json!([text, 1, text])))?;
     }
 
     let pack = take(&mut whole, 1)?.remove(0);
@@ -71,6 +71,31 @@ fn a_pack_arrives_as_its_events_unless_it_is_asked_for_whole() -> Result<()> {
             ensure!(positions[0] == positions[1] && positions[1] != positions[2], "{positions:?}");
         }
     }
+    Ok(())
+}
+
+#[test]
+fn a_pack_that_arrives_as_one_event_gets_a_warning() -> Result<()> {
+    let target = Target::start(profile::primary())?;
+    let with_charset = format!("{}; charset=utf-8", PACK.1);
+    for (content_type, body, has_warning) in
+        [(PACK.1, "[1]", false), (&with_charset, "[1]", true), (PACK.1, "{}", true), (PACK.1, "[1e999]", true)]
+    {
+        let answer: Value = target.publish("packs", body, &[("content-type", content_type)])?.body_mut().read_json()?;
+        ensure!(answer["warnings"][0].is_string() == has_warning, "{content_type} {body}: {answer}");
+    }
+    Ok(())
+}
+
+#[test]
+fn an_empty_pack_is_a_sign_of_life() -> Result<()> {
+    let target = Target::start(profile::primary())?;
+    let lines = target.subscribe("topic=packs&positions=true", &[LINES])?;
+    publish_pack(&target, "[]")?;
+    publish_pack(&target, "[1]")?;
+    let events = lines.map_while(|line| serde_json::from_str::<Value>(&line.ok()?).ok());
+    let notices = events.take_while(|event| event["data"] != 1).count();
+    ensure!(notices >= 2, "only the first position came");
     Ok(())
 }
 

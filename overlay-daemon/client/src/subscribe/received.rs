@@ -63,7 +63,8 @@ pub struct ReceivedEvent<'a> {
 }
 
 impl ReceivedEvent<'_> {
-    /// The id that its publisher was told. A repeated event has the same.
+    /// Its id, which a library's publisher was told. A repeated event has the same. It is not the `id` of a CloudEvent that
+    /// the message may contain.
     #[must_use]
     pub fn id(&self, tenant: TenantId) -> String {
         let envelope = &self.message.envelope;

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use axum::body::{Body, Bytes, HttpBody};
+use axum::body::Bytes;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use futures::FutureExt;
+use overlay_formats::doubt::CURRENT;
 use overlay_process::budget::{Budget, Priority};
 use overlay_shared_state::{ByteCounter, CountedBytes};
 
@@ -49,22 +50,29 @@ impl Answers {
     }
 
     /// Adds the answer to the call with this index.
-    pub(super) fn push(&mut self, call: usize, mut response: Response) {
-        // Only the answer to a read has this header.
-        let is_value = response.headers().contains_key(overlay_formats::doubt::CURRENT);
-        let bytes = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
-        if is_value && bytes > SMALL_BODY_BYTES {
-            // The buffer may double.
-            if bytes <= self.spare_bytes && self.budget.fits(Priority::Brief, self.frames.len() + 2 * bytes) {
-                self.spare_bytes -= bytes;
-            } else {
-                response = read_alone().into_response();
-            }
-        }
+    pub(super) fn push(&mut self, call: usize, response: Response) {
         let (head, body) = response.into_parts();
-        frame::write_answer(call, head.status, &head.headers, &whole(body), &mut self.frames);
+        // Only the answer to a read has this header. No other answer is large, or a stream.
+        let is_read = head.headers.contains_key(CURRENT);
+        let body = axum::body::to_bytes(body, usize::MAX).now_or_never().and_then(Result::ok);
+        let Some(body) = body.filter(|body| !is_read || self.try_admit_value(body.len())) else {
+            return self.push(call, read_alone().into_response());
+        };
+        frame::write_answer(call, head.status, &head.headers, &body, &mut self.frames);
         self.memory.set(self.frames.capacity());
         self.missing -= 1;
+    }
+
+    fn try_admit_value(&mut self, bytes: usize) -> bool {
+        if bytes <= SMALL_BODY_BYTES {
+            return true;
+        }
+        // The buffer may double.
+        let fits = bytes <= self.spare_bytes && self.budget.fits(Priority::Brief, self.frames.len() + 2 * bytes);
+        if fits {
+            self.spare_bytes -= bytes;
+        }
+        fits
     }
 
     pub(super) fn is_complete(&self) -> bool {
@@ -77,9 +85,4 @@ impl Answers {
         let memory = std::mem::replace(&mut self.memory, self.own_memory.count(0));
         memory::guarded(frames.into(), memory)
     }
-}
-
-/// No answer to a call is streamed, since large values are read alone.
-fn whole(body: Body) -> Bytes {
-    axum::body::to_bytes(body, usize::MAX).now_or_never().and_then(Result::ok).unwrap_or_default()
 }

@@ -19,6 +19,7 @@ pub(crate) const MAX_REQUEST_BYTES: usize = 64 << 10;
 pub(super) const MAX_CALLS: usize = 256;
 const MAX_HEADERS: usize = 16;
 pub(super) const TOO_LARGE: &str = "a request to /calls has at most 64 KiB and 256 calls: split it";
+const FRAMING_ADVICE: &str = "a body follows its line, and has exactly as many bytes as length says";
 /// They are for browsers and caches, which see only the shared response. The frame has the length.
 const OMITTED: [HeaderName; 5] =
     [CACHE_CONTROL, CONTENT_SECURITY_POLICY, X_CONTENT_TYPE_OPTIONS, CONTENT_LENGTH, warning::HEADER];
@@ -30,7 +31,9 @@ pub(crate) struct Call {
     pub(super) body: Bytes,
 }
 
+// A guessed member, such as `body`, would otherwise set a value to nothing.
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object")]
 struct CallLine<'a> {
     #[serde(borrow)]
     method: Cow<'a, str>,
@@ -45,7 +48,8 @@ struct CallLine<'a> {
 /// Reads all calls of a request. If any is malformed, none begins.
 pub(crate) fn parse_calls(mut rest: &[u8]) -> Result<Vec<Call>, Problem> {
     let mut calls = Vec::new();
-    while !rest.is_empty() {
+    while !rest.trim_ascii_start().is_empty() {
+        rest = rest.trim_ascii_start();
         if calls.len() == MAX_CALLS {
             return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, TOO_LARGE));
         }
@@ -57,9 +61,15 @@ pub(crate) fn parse_calls(mut rest: &[u8]) -> Result<Vec<Call>, Problem> {
 }
 
 fn parse_call(rest: &mut &[u8]) -> Result<Call, String> {
-    let line_end = memchr::memchr(b'\n', rest).ok_or("lacks the line feed after its JSON")?;
+    let line_end = memchr::memchr(b'\n', rest)
+        .ok_or("lacks the line feed after its JSON: give curl --data-binary, since -d removes it")?;
     let (line, after_line) = rest.split_at(line_end + 1);
-    let invalid = |error: serde_json::Error| format!("has no valid line: {}", excerpt(&error.to_string()));
+    let invalid = |error: serde_json::Error| {
+        format!(
+            "is no line of JSON with method, path, headers and length ({}): {FRAMING_ADVICE}",
+            excerpt(&error.to_string())
+        )
+    };
     let CallLine { method, path, headers, length } = serde_json::from_slice(line).map_err(invalid)?;
     let (body, after_body) = after_line.split_at_checked(length).ok_or("has fewer bytes than its length says")?;
     *rest = after_body;

@@ -54,8 +54,8 @@ pub(crate) async fn share(
     let body = bodies::read_within(budget, request, MAX_REQUEST_BYTES, frame::TOO_LARGE).await?;
     let calls = parse_calls(&body)?;
     let own_memory = budget.counter().child();
-    let calls_bytes = body.len() + calls.len() * CALL_BYTES;
-    memory::check(budget, Priority::Brief, calls_bytes)?;
+    // After a refusal, the calls come alone. Reads from the copy then need no admission, and are counted in the metrics.
+    memory::check(budget, Priority::Brief, body.len() + calls.len() * CALL_BYTES)?;
     drop(body);
 
     // Most reads are answered from the copy.
@@ -73,7 +73,8 @@ pub(crate) async fn share(
             }
             None => {
                 head.extensions.insert(Shared);
-                waiting.push((index, Request::from_parts(head, body.into())));
+                let memory = own_memory.count(CALL_BYTES + body.len());
+                waiting.push(WaitingCall { index, request: Request::from_parts(head, body.into()), memory });
             }
         }
     }
@@ -82,7 +83,7 @@ pub(crate) async fn share(
     }
 
     // The head of the response comes with the first answers, which saves the client a wake-up.
-    let running = Running::begin(Arc::clone(routes), waiting, answers, own_memory.count(calls_bytes));
+    let running = Running::begin(Arc::clone(routes), waiting, answers);
     if has_answer {
         running.progress.has_news.notify_one();
     }
@@ -100,6 +101,12 @@ fn respond(body: Body) -> Response {
         ("x-accel-buffering", "no"),
     ];
     (headers, body).into_response()
+}
+
+struct WaitingCall {
+    index: usize,
+    request: Request,
+    memory: CountedBytes,
 }
 
 /// The calls that have to wait. They end when this is dropped, as a single request does when its client hangs up.
@@ -123,23 +130,19 @@ impl Progress {
 }
 
 impl Running {
-    fn begin(
-        routes: Arc<impl SingleRequests>,
-        calls: Vec<(usize, Request)>,
-        answers: Answers,
-        memory: CountedBytes,
-    ) -> Self {
+    fn begin(routes: Arc<impl SingleRequests>, calls: Vec<WaitingCall>, answers: Answers) -> Self {
         let progress = Arc::new(Progress { answers: Mutex::new(answers), has_news: Notify::new() });
         let of_task = Arc::clone(&progress);
         let mut task = JoinSet::new();
         task.spawn(async move {
-            let answer = async |(index, request)| (index, routes.answer(request).await);
-            let mut calls: FuturesUnordered<_> = calls.into_iter().map(answer).collect();
-            while let Some((index, response)) = calls.next().await {
+            let answer = async |WaitingCall { index, request, memory }| {
+                let response = routes.answer(request).await;
                 of_task.answers().push(index, response);
                 of_task.has_news.notify_one();
-            }
-            drop(memory);
+                drop(memory);
+            };
+            let calls: FuturesUnordered<_> = calls.into_iter().map(answer).collect();
+            calls.collect::<()>().await;
         });
         Self { progress, task }
     }

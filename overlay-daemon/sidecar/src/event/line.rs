@@ -27,8 +27,8 @@ pub(crate) struct Line {
 pub(super) struct PackLayout {
     /// That of the id's closing quote.
     pub(super) id_end: usize,
-    /// That of the array in `data`.
-    pub(super) array_start: usize,
+    /// That of the comma before the members with the data.
+    pub(super) attributes_end: usize,
 }
 
 /// The value of an event's last member, or what is left of it. The object's closing brace follows.

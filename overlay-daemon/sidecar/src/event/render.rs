@@ -183,8 +183,8 @@ impl Renderer {
         {
             event.text("time", time);
         }
-        let array_start = event.written_bytes() + r#","data":"#.len();
-        let pack = is_pack(attributes, data.as_ref()).then_some(PackLayout { id_end, array_start });
+        let attributes_end = event.written_bytes();
+        let pack = is_pack(attributes, data.as_ref()).then_some(PackLayout { id_end, attributes_end });
         WrittenLine { unescaped: write_data(data, &message.payload, event), pack }
     }
 

@@ -7,7 +7,9 @@ use axum::body::Bytes;
 use axum::http::HeaderMap;
 use overlay_client::{Headers, OutgoingMessage, Topic};
 use overlay_formats::content_type::essence;
-use overlay_formats::readable::json_warning;
+use overlay_formats::portable_json;
+use overlay_formats::readable::{json_warning, without_bom};
+use overlay_protocol::pack;
 use percent_encoding::percent_decode_str;
 
 use super::attributes::{self, Attributes, CARRIED, InvalidEvent, PREFIX, broken_rule};
@@ -70,7 +72,11 @@ impl Publication {
             && encoding.is_none()
             && !is_event_without_data
         {
-            warnings.extend(json_warning(media_type, &payload).map(str::to_owned));
+            let warning = match content_type.as_deref() {
+                Some(content_type) if media_type == pack::CONTENT_TYPE => pack_warning(content_type, &payload),
+                _ => json_warning(media_type, &payload),
+            };
+            warnings.extend(warning.map(str::to_owned));
         }
         left_out.extend(add_carried(request, &mut headers));
         if !left_out.is_empty() {
@@ -81,6 +87,17 @@ impl Publication {
         let own_id = attributes.and_then(|attributes| Some(attributes.get("id")?.as_str()?.to_owned()));
         Self { message: OutgoingMessage { topic, payload, headers: headers.into() }, own_id, warnings }
     }
+}
+
+/// The warning for a message with the media type of a pack, if subscribers won't get its events one by one.
+fn pack_warning(content_type: &str, payload: &[u8]) -> Option<&'static str> {
+    if !content_type.eq_ignore_ascii_case(pack::CONTENT_TYPE) {
+        return Some("it is published as one event: the content type of a pack has no parameters, such as charset");
+    }
+    let is_array = portable_json::parse(without_bom(payload)).is_some_and(|json| json.get().starts_with('['));
+    (!is_array).then_some(
+        "it is published as one event: a pack is a valid JSON array with at most 63 levels, whose numbers fit a double",
+    )
 }
 
 /// The codings that the payload still has, in the order in which they were applied. The server only removes `chunked`.

@@ -12,6 +12,8 @@ use overlay_protocol::pack::{self, PackEvents};
 use super::data::CONTENT_TYPE;
 use super::line::{Line, PackLayout, Unescaped};
 
+const DATA_NAME: &str = r#","data":"#;
+
 /// The events of a pack that are left to write.
 #[derive(Debug)]
 pub(crate) struct Unpacked {
@@ -28,17 +30,18 @@ pub(crate) struct Unpacked {
 impl Unpacked {
     /// None unless the line is a pack.
     pub(crate) fn of(line: &Line) -> Option<Self> {
-        let PackLayout { id_end, array_start } = line.pack?;
+        let PackLayout { id_end, attributes_end } = line.pack?;
         let array = match &line.unescaped {
             Some(unescaped) => unescaped.text.clone(),
-            None => line.json.slice(array_start..),
+            None => line.json.slice(attributes_end + DATA_NAME.len()..),
         };
         // The attributes are flat, and a quote within a string is escaped. So this finds only the member itself.
         let member = |content_type| format!(r#","{CONTENT_TYPE}":"{content_type}""#);
-        let attributes = String::from_utf8_lossy(&line.json[id_end..array_start]);
+        let attributes = String::from_utf8_lossy(&line.json[id_end..attributes_end]);
         Some(Self {
             before_index: line.json.slice(..id_end),
-            after_index: attributes.replacen(&member(pack::CONTENT_TYPE), &member(pack::EVENT_CONTENT_TYPE), 1),
+            after_index: attributes.replacen(&member(pack::CONTENT_TYPE), &member(pack::EVENT_CONTENT_TYPE), 1)
+                + DATA_NAME,
             events: PackEvents::of_checked(array),
             is_escaped: line.unescaped.is_none(),
             next_index: 0,

@@ -5,6 +5,7 @@
 
 mod session_memory;
 mod resources;
+mod read_ahead;
 mod upstream;
 mod open_feeds;
 mod registry;

@@ -147,6 +147,11 @@ impl FeedResources {
         (is_wanted && has_come(turn.ends_at())) || (has_come(turn.stalls_at()) && self.memory.is_short())
     }
 
+    /// Whether replays compete for sessions or memory.
+    pub(super) fn is_short(&self) -> bool {
+        self.waiting_replays.load(Ordering::Relaxed) > 0 || self.memory.is_short()
+    }
+
     pub(super) fn log_delay(&self, error: &dyn std::fmt::Display) {
         let now = self.clock.now().0;
         if now >= self.logged_at.load(Ordering::Relaxed) + LOG_INTERVAL_MS {

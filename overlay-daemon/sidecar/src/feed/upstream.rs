@@ -19,6 +19,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, JoinSet, yield_now};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::read_ahead::ReadAhead;
 use super::resources::{FeedResources, LiveSession};
 use super::session_memory::AdmittedReplay;
 use crate::event::{Line, Renderer};
@@ -29,9 +30,6 @@ const REPLAY_BYTES: usize = 1 << 20;
 /// In a burst, readers get to run after so many bytes: it evicts nothing that they had no chance to read, and each
 /// of them writes several small messages at once.
 const BURST_BYTES: usize = 64 << 10;
-/// A replay reads so far beyond the message that a reader waits for. With the last entry, that fits into
-/// any buffer, so it evicts nothing that the reader has yet to take.
-const READ_AHEAD_BYTES: usize = feeds::MIN_BYTES / 2;
 /// Readers that keep up have taken a message after this time.
 const READERS_TIME: Duration = Duration::from_secs(1);
 /// How often a replay that nobody reads looks whether it must give up its session.
@@ -268,15 +266,12 @@ impl Receiver {
         let mut burst_bytes = 0;
         let mut last_item_at = Instant::now();
         let mut flows_memory = self.resources.budget.count(0);
-        // What a replay may still add to its buffer without a reader's demand.
-        let mut ahead_bytes = 0_usize;
+        let mut read_ahead = ReadAhead::default();
+        let is_replay = self.start != Start::Now;
         loop {
-            let is_ahead = ahead_bytes > 0;
-            if self.start != Start::Now && !is_ahead {
-                if self.wait_for_demand(&mut turn).await.is_break() {
-                    return End::Evicted;
-                }
-                ahead_bytes = READ_AHEAD_BYTES;
+            let must_wait = is_replay && !read_ahead.may_read(self.resources.is_short());
+            if must_wait && self.wait_for_demand(&mut turn, &mut read_ahead).await.is_break() {
+                return End::Evicted;
             }
             if let Some(replay) = &mut replay
                 && !replay.evict_for_message()
@@ -303,11 +298,9 @@ impl Receiver {
                 None => return End::Failed(Problem::unavailable("the subscription has ended")),
             };
             drop(step);
-            if is_ahead && body_bytes(item.as_ref()) > ahead_bytes {
-                if self.wait_for_demand(&mut turn).await.is_break() {
-                    return End::Evicted;
-                }
-                ahead_bytes = READ_AHEAD_BYTES;
+            let must_wait = is_replay && !read_ahead.may_add(body_bytes(item.as_ref()));
+            if must_wait && self.wait_for_demand(&mut turn, &mut read_ahead).await.is_break() {
+                return End::Evicted;
             }
             if item.is_some() {
                 last_item_at = Instant::now();
@@ -321,8 +314,11 @@ impl Receiver {
             if subscription.state().daemon.is_some() {
                 turn.handle_caught_up(self.resources.clock.now());
             }
-            // Without a backlog, the next message may take long, and a stalled reader would go unnoticed meanwhile.
-            ahead_bytes = if has_item { ahead_bytes.saturating_sub(added_bytes) } else { 0 };
+            if has_item {
+                read_ahead.handle_added(added_bytes);
+            } else {
+                read_ahead.handle_no_backlog();
+            }
             flows_memory.set(subscription.state().flow_bytes);
             if burst_bytes >= BURST_BYTES {
                 burst_bytes = 0;
@@ -350,7 +346,7 @@ impl Receiver {
     }
 
     /// Lets a replay wait until a reader wants more. Breaks if it must give up its session.
-    async fn wait_for_demand(&self, turn: &mut ReplayTurn) -> ControlFlow<()> {
+    async fn wait_for_demand(&self, turn: &mut ReplayTurn, read_ahead: &mut ReadAhead) -> ControlFlow<()> {
         loop {
             let has_demand = self.state.buffer().has_demand();
             if has_demand {
@@ -362,6 +358,7 @@ impl Receiver {
                 return ControlFlow::Break(());
             }
             if has_demand {
+                read_ahead.handle_demand();
                 return ControlFlow::Continue(());
             }
             let _ = timeout(UNREAD_INTERVAL, self.state.demand.notified()).await;

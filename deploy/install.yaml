@@ -5491,6 +5491,11 @@ spec:
                     message:
                       description: Why the ConfigMap is not written to the mesh.
                       type: string
+                    messageKind:
+                      description: >-
+                        LookupFailed, if the message says that the operator cannot resolve the names of
+                        the mesh. Otherwise it is absent.
+                      type: string
                     name:
                       description: The name of the ConfigMap.
                       type: string
@@ -5756,6 +5761,11 @@ spec:
                         Why the operator can't tell which pods have the key's current version, or why
                         the key has no version.
                       type: string
+                    messageKind:
+                      description: >-
+                        LookupFailed, if the message says that the operator cannot resolve the names of
+                        the mesh. Otherwise it is absent.
+                      type: string
                     pods:
                       description: The number of running pods that should have this key as files.
                       format: int32
@@ -5782,6 +5792,28 @@ spec:
                         changed, not counting pods that are being replaced. These pods don't count as applied.
                       format: int32
                       type: integer
+                    warningDetails:
+                      description: The kind, problem and remedy of each warning.
+                      items:
+                        description: A warning, in its parts.
+                        properties:
+                          kind:
+                            description: >-
+                              DoubtfulSpec, LowMemoryLimit, Evictions, RemovalHeld, NewCopyNeeded,
+                              InvalidFiles or ExportFailed, which are about a mesh. MissedChanges, WeakSafeguards or
+                              PodConflict, which are about a key.
+                            type: string
+                          problem:
+                            description: What is wrong.
+                            type: string
+                          remedy:
+                            description: What an administrator can do.
+                            type: string
+                        required:
+                        - kind
+                        - problem
+                        type: object
+                      type: array
                     warnings:
                       description: >-
                         Warnings that a change may not reach some programs, for example because their
@@ -6263,6 +6295,28 @@ spec:
                 - compatible
                 - operator
                 type: object
+              warningDetails:
+                description: The kind, problem and remedy of each warning that is not among the findings.
+                items:
+                  description: A warning, in its parts.
+                  properties:
+                    kind:
+                      description: >-
+                        DoubtfulSpec, LowMemoryLimit, Evictions, RemovalHeld, NewCopyNeeded,
+                        InvalidFiles or ExportFailed, which are about a mesh. MissedChanges, WeakSafeguards or
+                        PodConflict, which are about a key.
+                      type: string
+                    problem:
+                      description: What is wrong.
+                      type: string
+                    remedy:
+                      description: What an administrator can do.
+                      type: string
+                  required:
+                  - kind
+                  - problem
+                  type: object
+                type: array
               warnings:
                 description: Warnings about things that do not stop the mesh, but are probably mistakes.
                 items:
@@ -7406,6 +7460,7 @@ spec:
       messageExpression: "variables.status.substring(size('refused: '))"
 ---
 # RBAC cannot select objects by their owner. This policy lets the operator write only its own, and concerns nobody else.
+# operator/controllers/src/dereference.rs recognises its refusals by the end of its name.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -7448,7 +7503,7 @@ spec:
     - name: written
       expression: "object == null ? '' : request.kind.kind"
   validations:
-    # The operator recognises this message.
+    # The operator of version 0.12 recognises this message.
     - expression: variables.isOfMesh || variables.isOwnKey
       reason: Forbidden
       message: the object belongs to no OverlayNode

@@ -1,5 +1,6 @@
 {{- if include "overlay-operator.restrictsWrites" . }}
 # RBAC cannot select objects by their owner. This policy lets the operator write only its own, and concerns nobody else.
+# operator/controllers/src/dereference.rs recognises its refusals by the end of its name.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -38,7 +39,7 @@ spec:
     - name: written
       expression: "object == null ? '' : request.kind.kind"
   validations:
-    # The operator recognises this message.
+    # The operator of version 0.12 recognises this message.
     - expression: variables.isOfMesh || variables.isOwnKey
       reason: Forbidden
       message: the object belongs to no OverlayNode

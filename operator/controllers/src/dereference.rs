@@ -45,9 +45,9 @@ const MAX_EVENT_PAGES: usize = 10;
 /// Bytes of an event's message that are kept: the API server does not limit them.
 const MAX_EVENT_MESSAGE: usize = 2_048;
 
-/// A part of the message with which the admission policy in the operator's Helm chart refuses the operator's requests
-/// for the objects of others. `Reader::secret` looks for it.
-const NOT_OWNED: &str = "belongs to no OverlayNode";
+/// How the name of the admission policy in `charts/overlay-operator/templates/own-objects.yaml` ends, and the quote
+/// after it. The API server names the policy that has refused a request only in its message.
+const OWN_OBJECTS_POLICY: &str = "-own-objects'";
 
 /// Reads from caches and API server.
 #[derive(Clone)]
@@ -249,7 +249,7 @@ impl Reader {
     pub(crate) async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>, kube::Error> {
         let api = Api::<Secret>::namespaced(self.client.clone(), namespace);
         match api.patch(name, &PatchParams::default().dry_run(), &Patch::Merge(serde_json::json!({}))).await {
-            Err(kube::Error::Api(status)) if status.message.contains(NOT_OWNED) => {
+            Err(kube::Error::Api(status)) if status.code == 403 && status.message.contains(OWN_OBJECTS_POLICY) => {
                 // Without owner and labels, callers report a name conflict. With None, they would try to create it.
                 let metadata = ObjectMeta { name: Some(name.to_owned()), ..Default::default() };
                 Ok(Some(Secret { metadata, ..Default::default() }))

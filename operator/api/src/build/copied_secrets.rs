@@ -1,7 +1,7 @@
 //! What a rotation demands of those who copy the Secrets of clients out of the cluster.
 
 use super::names;
-use crate::resource::{KeyStatus, OverlayNode, RotationPhase, TrustStatus};
+use crate::resource::{KeyStatus, OverlayNode, RotationPhase, TrustStatus, Warning, WarningKind};
 
 /// The Secrets of a mesh's clients with a `lifetime`. The operator can't see their copies, so it names them all.
 #[derive(Debug)]
@@ -30,14 +30,15 @@ impl CopiedSecrets {
         format!("{when}, copy the credentials again for {}", self.clients)
     }
 
-    /// One line for each key that is being rotated. The Secrets must already have been written for `trust`.
+    /// A warning for each key that is being rotated. The Secrets must already have been written for `trust`.
     #[must_use]
-    pub fn warnings(&self, trust: &TrustStatus) -> Vec<String> {
+    pub fn warnings(&self, trust: &TrustStatus) -> Vec<Warning> {
         let mut warnings = Vec::new();
         for (name, key) in [("CA", &trust.ca), ("token root", &trust.token_root)] {
             if key.phase != RotationPhase::Stable {
                 let request = self.request(&deadline(key));
-                warnings.push(format!("the rotation of the {name} is in phase {:?}: {request}", key.phase));
+                let problem = format!("the rotation of the {name} is in phase {:?}", key.phase);
+                warnings.push(Warning::new(WarningKind::NewCopyNeeded, problem, request));
             }
         }
         warnings
@@ -80,7 +81,7 @@ mod tests {
             let warnings = copied.warnings(&TrustStatus { ca: from_value(ca).unwrap(), ..TrustStatus::default() });
             let [warning] = &warnings[..] else { panic!("{warnings:?}") };
             for part in [phase, deadline, "the client vm (Secret mesh-client-vm)"] {
-                assert!(warning.contains(part), "{warning}");
+                assert!(warning.to_string().contains(part), "{warning}");
             }
         }
     }

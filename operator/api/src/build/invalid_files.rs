@@ -9,7 +9,7 @@ use overlay_protocol::identity::TopicFilter;
 
 use super::files::{config_maps, file_mounts, takeovers};
 use super::names;
-use crate::resource::{Application, ApplicationFiles, ConfigMapStatus, FileMount, OverlayNode};
+use crate::resource::{Application, ApplicationFiles, ConfigMapStatus, FileMount, OverlayNode, Warning, WarningKind};
 
 /// A key that differs from another in at most so many characters may be a typo of it.
 const MAX_TYPOS: usize = 2;
@@ -26,18 +26,26 @@ impl InvalidFile<'_> {
     /// Names the mistake and its fix.
     #[must_use]
     pub fn problem(&self) -> String {
-        let application = name_of(self.node, self.application);
-        let key = self.key;
-        format!(
-            "{application} has no mountPath for {key}: add one, or make {key} the key of a ConfigMap in \
-             spec.values.configMaps that its pods mount themselves, in the namespace of the OverlayNode"
-        )
+        format!("{}: {}", self.mistake(), self.remedy())
     }
 
     /// Also names the effect in a cluster.
     #[must_use]
-    pub fn warning(&self) -> String {
-        format!("an application keeps its previous files, because {}", self.problem())
+    pub fn warning(&self) -> Warning {
+        let problem = format!("an application keeps its previous files, because {}", self.mistake());
+        Warning::new(WarningKind::InvalidFiles, problem, self.remedy())
+    }
+
+    fn mistake(&self) -> String {
+        format!("{} has no mountPath for {}", name_of(self.node, self.application), self.key)
+    }
+
+    fn remedy(&self) -> String {
+        format!(
+            "add one, or make {} the key of a ConfigMap in spec.values.configMaps that its pods mount themselves, in \
+             the namespace of the OverlayNode",
+            self.key,
+        )
     }
 
     /// Whether the entry is probably meant for `config_map`, or blocks a change of an entry that is.

@@ -2,10 +2,10 @@
 
 use super::config::{min_peers, peer_count};
 use super::names;
-use crate::resource::OverlayNode;
+use crate::resource::{OverlayNode, Warning, WarningKind};
 
 /// The operator lowers `minPeers` so that one pod can be replaced, but counts the static peers as running.
-pub(super) fn readiness_warning(node: &OverlayNode) -> Option<String> {
+pub(super) fn readiness_warning(node: &OverlayNode) -> Option<Warning> {
     if node.spec.peers.static_peers.is_empty() || names::replicas(node) == 0 {
         return None;
     }
@@ -19,8 +19,10 @@ pub(super) fn readiness_warning(node: &OverlayNode) -> Option<String> {
     }
     let effect =
         if needed > replica_peers { "no replica is ready" } else { "a replica that is down makes its peers unready" };
-    Some(format!(
-        "readiness depends on a static peer, so {effect} while the static peers are off: lower spec.readiness.minPeers to {safe}"
+    Some(Warning::new(
+        WarningKind::DoubtfulSpec,
+        format!("readiness depends on a static peer, so {effect} while the static peers are off"),
+        format!("lower spec.readiness.minPeers to {safe}"),
     ))
 }
 
@@ -49,7 +51,8 @@ mod tests {
             let peers: Vec<_> = (0..static_peers).map(peer).collect();
             let spec =
                 json!({ "replicas": replicas, "peers": { "static": peers }, "readiness": { "minPeers": min_peers } });
-            let mut found = warnings(&OverlayNode::new("mesh", serde_json::from_value(spec.clone()).unwrap()));
+            let node = OverlayNode::new("mesh", serde_json::from_value(spec.clone()).unwrap());
+            let mut found: Vec<_> = warnings(&node).iter().map(Warning::to_string).collect();
             found.retain(|warning| warning.starts_with("readiness depends"));
             assert_eq!(found.len(), usize::from(expected.is_some()), "{spec}: {found:?}");
             if let Some((effect, safe)) = expected {

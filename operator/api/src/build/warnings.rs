@@ -17,7 +17,8 @@ use super::static_peers;
 use super::storage::{DISK, volume_size};
 use super::write_warnings::write_warnings;
 use crate::resource::{
-    FileMount, NullSwitch, OverlayNode, Rollout, ServiceType, TlsSource, equal_quantities, quantity_units,
+    FileMount, NullSwitch, OverlayNode, Rollout, ServiceType, TlsSource, Warning, WarningKind, equal_quantities,
+    quantity_units,
 };
 
 const MIB: u64 = 1 << 20;
@@ -28,14 +29,17 @@ const RECOVERY_MS: u64 = 30_000;
 /// Even a daemon without objects may need this long to hand over what it has.
 const MIN_HANDOVER_MS: u64 = 1_000;
 
-/// One line for each such setting, with the field and the fix.
+/// A warning for each such setting, with the field and the fix.
 #[must_use]
-pub fn warnings(node: &OverlayNode) -> Vec<String> {
+pub fn warnings(node: &OverlayNode) -> Vec<Warning> {
     let max_hops =
-        node.spec.gossip.max_hops.map(|_| "spec.gossip.maxHops has no effect any more: remove it".to_owned());
-    let regardless =
-        "spec.stopRegardless lets restarts and scaling lose objects and values: remove it once they are done";
-    let regardless = node.spec.stop_regardless.then(|| regardless.to_owned());
+        node.spec.gossip.max_hops.map(|_| doubtful("spec.gossip.maxHops has no effect any more", "remove it"));
+    let regardless = node.spec.stop_regardless.then(|| {
+        doubtful(
+            "spec.stopRegardless lets restarts and scaling lose objects and values",
+            "remove it once they are done",
+        )
+    });
     let found = [
         max_hops,
         regardless,
@@ -61,8 +65,12 @@ pub fn warnings(node: &OverlayNode) -> Vec<String> {
         .collect()
 }
 
+fn doubtful(problem: impl Into<String>, remedy: impl Into<String>) -> Warning {
+    Warning::new(WarningKind::DoubtfulSpec, problem, remedy)
+}
+
 /// Timers on which a promise depends. The daemons keep their promises with any value of the other timers.
-fn weakened_promises(node: &OverlayNode) -> Vec<String> {
+fn weakened_promises(node: &OverlayNode) -> Vec<Warning> {
     let config = daemon_config(node, &Layout::pod(node, TlsSource::SelfManaged));
     let mut warnings = Vec::new();
     // TCP retransmits ever more rarely during a cut. Only a timeout replaces such a connection with one that works at once.
@@ -72,38 +80,38 @@ fn weakened_promises(node: &OverlayNode) -> Vec<String> {
         ("spec.transports.tor.timeouts.idle", config.tor.idle_timeout_ms, 2 * RECOVERY_MS),
     ] {
         if timeout_ms > max_ms {
-            warnings.push(format!(
-                "{field} lets a connection outlast a network cut, so readiness may count lost peers, and the mesh may stay in doubt for long after it: set at most {}s",
-                max_ms / 1_000,
-            ));
+            let problem = format!(
+                "{field} lets a connection outlast a network cut, so readiness may count lost peers, and the mesh may stay in doubt for long after it"
+            );
+            warnings.push(doubtful(problem, format!("set at most {}s", max_ms / 1_000)));
         }
     }
     if config.drain.timeout_ms < MIN_HANDOVER_MS {
-        warnings.push(
-            "spec.drain.timeout leaves a daemon no time to hand over its messages, values and objects, so a restart is like a crash: remove it"
-                .to_owned(),
-        );
+        warnings.push(doubtful(
+            "spec.drain.timeout leaves a daemon no time to hand over its messages, values and objects, so a restart is like a crash",
+            "remove it",
+        ));
     }
     warnings
 }
 
 /// Clients don't know the daemon's timeout, and ping at a fixed interval.
-fn short_idle_timeouts(OverlayNode { spec, .. }: &OverlayNode) -> impl Iterator<Item = String> {
+fn short_idle_timeouts(OverlayNode { spec, .. }: &OverlayNode) -> impl Iterator<Item = Warning> {
     let timeouts = [
         ("spec.limits.timeouts.idle", spec.limits.timeouts.idle.as_millis()),
         ("spec.transports.tor.timeouts.idle", spec.transports.tor.timeouts.idle.as_millis()),
     ];
     timeouts.into_iter().filter(|(_, timeout_ms)| *timeout_ms <= PING_MS).map(|(field, _)| {
-        format!(
-            "{field} closes healthy watches and subscriptions, which ping every {}s, and counts them as timeouts: set at least {}s",
+        let problem = format!(
+            "{field} closes healthy watches and subscriptions, which ping every {}s, and counts them as timeouts",
             PING_MS / 1_000,
-            FRESH_MS.div_ceil(1_000),
-        )
+        );
+        doubtful(problem, format!("set at least {}s", FRESH_MS.div_ceil(1_000)))
     })
 }
 
 /// A key in `files` may have any writer. But one that is nearly the unfollowed key of a ConfigMap is probably meant to be that.
-fn mistyped_keys(node: &OverlayNode) -> BTreeSet<String> {
+fn mistyped_keys(node: &OverlayNode) -> BTreeSet<Warning> {
     let sources = config_maps(node);
     let mut warnings = BTreeSet::new();
     for FileMount { key, .. } in file_mounts(node).filter(|file| !sources.iter().any(|source| source.covers(&file.key)))
@@ -111,94 +119,111 @@ fn mistyped_keys(node: &OverlayNode) -> BTreeSet<String> {
         let written = sources.iter().filter_map(|source| source.key.as_ref());
         let mut unfollowed = written.filter(|written| file_mounts(node).all(|file| file.key != **written));
         if let Some(meant) = unfollowed.find(|written| strsim::osa_distance(written.as_str(), key.as_str()) == 1) {
-            warnings.insert(format!("files has the key {key}, which no ConfigMap writes: did you mean {meant}?"));
+            warnings.insert(doubtful(
+                format!("files has the key {key}, which no ConfigMap writes"),
+                format!("did you mean {meant}?"),
+            ));
         }
     }
     warnings
 }
 
 /// Only followers can try a new version.
-fn unfollowed_rollouts(node: &OverlayNode) -> impl Iterator<Item = String> {
+fn unfollowed_rollouts(node: &OverlayNode) -> impl Iterator<Item = Warning> {
     let keys = config_maps(node).iter().filter(|source| source.rollout.is_some()).flat_map(|source| &source.key);
     keys.filter(|key| file_mounts(node).all(|file| file.key != **key)).map(|key| {
-        format!(
-            "no application has {key} in its files, so its rollout holds back every change: add it, or remove rollout"
+        doubtful(
+            format!("no application has {key} in its files, so its rollout holds back every change"),
+            "add it, or remove rollout",
         )
     })
 }
 
 /// Such a rollout was stored before the field was required, or created on Kubernetes 1.29. It keeps `Stable`, which can
 /// break a release that a plain volume would pass.
-fn unset_new_templates(node: &OverlayNode) -> impl Iterator<Item = String> {
+fn unset_new_templates(node: &OverlayNode) -> impl Iterator<Item = Warning> {
     let is_unset = |rollout: &Rollout| rollout.new_templates.is_none();
     config_maps(node).iter().filter(move |source| source.rollout.as_ref().is_some_and(is_unset)).map(|source| {
-        format!(
-            "the rollout of ConfigMap {} has no newTemplates, so a release that changes both the pod template and the ConfigMap starts its pods with the old version: set it to Latest to start them with the new one, as a plain volume does, or to Stable to keep a rolled back version from restarted workloads",
+        let problem = format!(
+            "the rollout of ConfigMap {} has no newTemplates, so a release that changes both the pod template and the ConfigMap starts its pods with the old version",
             source.name,
-        )
+        );
+        let remedy = "set it to Latest to start them with the new one, as a plain volume does, or to Stable to keep a \
+                      rolled back version from restarted workloads";
+        doubtful(problem, remedy)
     })
 }
 
-fn null_switches(node: &OverlayNode) -> impl Iterator<Item = String> {
-    NullSwitch::last_applied(node).into_iter().map(|switch| format!("{} {}", switch.field(), switch.warning()))
+fn null_switches(node: &OverlayNode) -> impl Iterator<Item = Warning> {
+    let switches = NullSwitch::last_applied(node).into_iter();
+    switches.map(|switch| doubtful(format!("{} {}", switch.field(), NullSwitch::PROBLEM), switch.remedy()))
 }
 
 /// These are the usual modes that are still valid without their leading zero. Nobody means the permissions that they then give.
-fn decimal_modes(node: &OverlayNode) -> BTreeSet<String> {
+fn decimal_modes(node: &OverlayNode) -> BTreeSet<Warning> {
     let decimal = file_mounts(node).filter_map(|file| file.mode).filter(|mode| [400, 440, 444, 500].contains(mode));
     decimal
-        .map(|mode| format!("mode {mode} in files is a decimal number, and means 0{mode:o}: write 0{mode}"))
+        .map(|mode| {
+            doubtful(format!("mode {mode} in files is a decimal number, and means 0{mode:o}"), format!("write 0{mode}"))
+        })
         .collect()
 }
 
 /// The operator lowers `minPeers`, so the spec promises more than readiness checks.
-fn too_few_peers(node: &OverlayNode) -> Option<String> {
+fn too_few_peers(node: &OverlayNode) -> Option<Warning> {
     let wanted = node.spec.readiness.min_peers;
     let peers = peer_count(node);
     let in_force = min_peers(node);
     (wanted > in_force && names::replicas(node) > 0).then(|| {
-        format!(
-            "spec.readiness.minPeers is {wanted}, but the number of each daemon's peers is {peers}, and a restart takes one away, so {in_force} is in force: lower it, or raise spec.replicas or spec.gossip.fanout"
-        )
+        let problem = format!("spec.readiness.minPeers is {wanted}, but the number of each daemon's peers is {peers}, and a restart takes one away, so {in_force} is in force");
+        doubtful(problem, "lower it, or raise spec.replicas or spec.gossip.fanout")
     })
 }
 
 /// An odd `fanout` is rounded. That a small mesh has fewer peers is no mistake: the default spec is such a mesh.
-fn rounded_fanout(node: &OverlayNode) -> Option<String> {
+fn rounded_fanout(node: &OverlayNode) -> Option<Warning> {
     let wanted = node.spec.gossip.fanout;
     let replicas = names::replicas(node);
     let in_force = topology::degree(replicas, wanted);
     (in_force != wanted.min(replicas.saturating_sub(1))).then(|| {
-        format!("spec.gossip.fanout is {wanted}, but each daemon gets {in_force} replicas as peers: set an even number")
+        doubtful(
+            format!("spec.gossip.fanout is {wanted}, but each daemon gets {in_force} replicas as peers"),
+            "set an even number",
+        )
     })
 }
 
 /// The spec opens a way into the mesh that its NetworkPolicy closes.
-fn shut_out(OverlayNode { spec, .. }: &OverlayNode) -> Option<String> {
+fn shut_out(OverlayNode { spec, .. }: &OverlayNode) -> Option<Warning> {
     spec.network_policy.as_ref().filter(|policy| policy.clients.is_empty())?;
     let is_exposed = spec.service.as_ref().is_some_and(|service| service.type_ != ServiceType::ClusterIP);
     let ways = [(is_exposed, "spec.service.type"), (spec.transports.tor.port.is_some(), "spec.transports.tor.port")];
     let (_, field) = ways.into_iter().find(|(is_open, _)| *is_open)?;
-    Some(format!("the NetworkPolicy admits nobody who comes through {field}: list them in spec.networkPolicy.clients"))
+    Some(doubtful(
+        format!("the NetworkPolicy admits nobody who comes through {field}"),
+        "list them in spec.networkPolicy.clients",
+    ))
 }
 
 /// HTTP has no way to name a tenant. Followers are given theirs, so a sidecar that serves only files works.
-fn missing_tenant(OverlayNode { spec, .. }: &OverlayNode) -> Option<String> {
+fn missing_tenant(OverlayNode { spec, .. }: &OverlayNode) -> Option<Warning> {
     let sidecar = spec.sidecar.as_ref()?;
     let has_requests =
         !sidecar.permissions.is_empty() || sidecar.applications.iter().any(|entry| !entry.permissions.is_empty());
-    let warning = "spec.auth.tenants lacks 0, the tenant of all HTTP requests to a sidecar, so those and the libraries get 403: add \"0\" to it";
-    (has_requests && !spec.auth.tenants.contains(&TenantId(0))).then(|| warning.to_owned())
+    let problem =
+        "spec.auth.tenants lacks 0, the tenant of all HTTP requests to a sidecar, so those and the libraries get 403";
+    (has_requests && !spec.auth.tenants.contains(&TenantId(0))).then(|| doubtful(problem, "add \"0\" to it"))
 }
 
-fn memory(node: &OverlayNode) -> Option<String> {
+fn memory(node: &OverlayNode) -> Option<Warning> {
     let limit = &node.spec.resources.as_ref()?.limits.get("memory")?.0;
     node.spec.check_sizes().ok()?;
     let budget = u64::try_from(effective(node, None).limits.memory_bytes).ok()?;
     let advice = memory_advice(limit, budget)?;
-    Some(format!(
-        "spec.resources.limits.memory is {limit}, so the kernel kills a daemon under load before it rejects publishing: {advice}"
-    ))
+    let problem = format!(
+        "spec.resources.limits.memory is {limit}, so the kernel kills a daemon under load before it rejects publishing"
+    );
+    Some(doubtful(problem, advice))
 }
 
 /// Says that the `limit` of a daemon's pod is too low.
@@ -220,7 +245,7 @@ pub fn memory_advice(limit: &str, budget: u64) -> Option<String> {
 
 /// The pod's limit or request of the node's disk is below its emptyDir. Both are sums over the containers that have one,
 /// so the limit of a container from `podOverrides` also bounds the daemon.
-fn disk(node: &OverlayNode) -> Option<String> {
+fn disk(node: &OverlayNode) -> Option<Warning> {
     let storage = node.spec.storage.as_ref().filter(|storage| storage.storage_class_name.is_none())?;
     let Quantity(size) = volume_size(storage)?;
     let source = TlsSource::SelfManaged;
@@ -233,14 +258,17 @@ fn disk(node: &OverlayNode) -> Option<String> {
     let needed = quantity_units(&size)?;
     match (limit, request) {
         // The kubelet enforces the limit, so that warning comes first.
-        (Some(limit), _) if limit < needed => Some(format!(
-            "the pods may use {}Mi of {DISK}, so the kubelet evicts a daemon before spec.storage is full: set spec.resources.limits.{DISK} to at least {size}, or lower spec.storage.size",
-            limit / MIB,
+        (Some(limit), _) if limit < needed => Some(doubtful(
+            format!(
+                "the pods may use {}Mi of {DISK}, so the kubelet evicts a daemon before spec.storage is full",
+                limit / MIB
+            ),
+            format!("set spec.resources.limits.{DISK} to at least {size}, or lower spec.storage.size"),
         )),
         // A request of 0 is for nodes that report no disk.
-        (_, Some(request)) if request > 0 && request < needed => Some(format!(
-            "the pods request {}Mi of {DISK}, so a node may lack room for spec.storage: set spec.resources.requests.{DISK} to at least {size}, or remove it",
-            request / MIB,
+        (_, Some(request)) if request > 0 && request < needed => Some(doubtful(
+            format!("the pods request {}Mi of {DISK}, so a node may lack room for spec.storage", request / MIB),
+            format!("set spec.resources.requests.{DISK} to at least {size}, or remove it"),
         )),
         _ => None,
     }
@@ -267,13 +295,17 @@ mod tests {
 
     use super::*;
 
+    fn messages(node: &OverlayNode) -> Vec<String> {
+        warnings(node).iter().map(Warning::to_string).collect()
+    }
+
     #[test]
     fn a_mode_without_its_leading_zero_is_noticed() {
         let warning = "mode 440 in files is a decimal number, and means 0670: write 0440";
         for (mode, expected) in [(440, vec![warning]), (0o440, vec![])] {
             let files = json!([{ "key": "a", "mountPath": "/a", "mode": mode }]);
             let spec = json!({ "sidecar": { "applications": [{ "serviceAccount": "b", "files": files }] } });
-            assert_eq!(warnings(&OverlayNode::new("mesh", serde_json::from_value(spec).unwrap())), expected);
+            assert_eq!(messages(&OverlayNode::new("mesh", serde_json::from_value(spec).unwrap())), expected);
         }
     }
 
@@ -289,7 +321,7 @@ mod tests {
             (json!([OTHER, "0"]), json!({ "publish": ["a"] }), 0),
         ] {
             let spec = json!({ "auth": { "tenants": tenants }, "sidecar": sidecar });
-            let found = warnings(&OverlayNode::new("mesh", serde_json::from_value(spec.clone()).unwrap()));
+            let found = messages(&OverlayNode::new("mesh", serde_json::from_value(spec.clone()).unwrap()));
             assert_eq!(found.len(), expected, "{spec}: {found:?}");
             assert!(found.iter().all(|warning| warning.contains("tenants lacks 0")), "{found:?}");
         }
@@ -309,7 +341,7 @@ mod tests {
             ("0", None, None),
         ] {
             let spec = json!({ "resources": { "limits": { "memory": limit } }, "limits": { "memory": budget } });
-            let found = warnings(&OverlayNode::new("mesh", serde_json::from_value(spec).unwrap()));
+            let found = messages(&OverlayNode::new("mesh", serde_json::from_value(spec).unwrap()));
             assert_eq!(found.len(), usize::from(advice.is_some()), "{limit}: {found:?}");
             assert!(advice.is_none_or(|advice| found[0].contains(advice)), "{found:?}");
         }
@@ -324,7 +356,7 @@ mod tests {
             (json!({ "drain": { "timeout": "0s" } }), Some("spec.drain.timeout")),
             (json!({ "drain": { "delay": "0s", "timeout": "1s" } }), None),
         ] {
-            let found = warnings(&OverlayNode::new("mesh", serde_json::from_value(spec.clone()).unwrap()));
+            let found = messages(&OverlayNode::new("mesh", serde_json::from_value(spec.clone()).unwrap()));
             assert_eq!(found.len(), usize::from(field.is_some()), "{spec}: {found:?}");
             assert!(field.is_none_or(|field| found[0].starts_with(field)), "{found:?}");
         }
@@ -335,7 +367,7 @@ mod tests {
         for (idle, expected) in [("300ms", 2), ("5s", 2), ("6s", 0)] {
             let section = json!({ "timeouts": { "idle": idle } });
             let spec = json!({ "limits": section, "transports": { "tor": section } });
-            let found = warnings(&OverlayNode::new("mesh", serde_json::from_value(spec).unwrap()));
+            let found = messages(&OverlayNode::new("mesh", serde_json::from_value(spec).unwrap()));
             assert_eq!(found.len(), expected, "{idle}: {found:?}");
             assert!(found.iter().all(|warning| warning.contains("timeouts.idle closes healthy")), "{found:?}");
         }
@@ -356,7 +388,7 @@ mod tests {
             (json!({ "storage": claimed, "resources": { "limits": { DISK: "50Mi" } } }), None),
         ] {
             spec.as_object_mut().unwrap().entry("storage").or_insert(json!({ "size": "1Gi" }));
-            let found = warnings(&OverlayNode::new("mesh", serde_json::from_value(spec.clone()).unwrap()));
+            let found = messages(&OverlayNode::new("mesh", serde_json::from_value(spec.clone()).unwrap()));
             assert_eq!(found.len(), usize::from(advice.is_some()), "{spec}: {found:?}");
             assert!(advice.is_none_or(|advice| found[0].contains(advice)), "{found:?}");
         }
@@ -369,7 +401,7 @@ mod tests {
         {
             let spec =
                 json!({ "replicas": replicas, "gossip": { "fanout": fanout }, "readiness": { "minPeers": min_peers } });
-            let found = warnings(&OverlayNode::new("mesh", serde_json::from_value(spec.clone()).unwrap()));
+            let found = messages(&OverlayNode::new("mesh", serde_json::from_value(spec.clone()).unwrap()));
             assert_eq!(found.len(), expected, "{spec}: {found:?}");
         }
     }
@@ -380,7 +412,7 @@ mod tests {
             [(9, 5, 1), (4, 3, 1), (3, 1, 1), (9, 4, 0), (3, 5, 0), (2, 1, 0), (0, 1, 0)]
         {
             let spec = json!({ "replicas": replicas, "gossip": { "fanout": fanout } });
-            let found = warnings(&OverlayNode::new("mesh", serde_json::from_value(spec.clone()).unwrap()));
+            let found = messages(&OverlayNode::new("mesh", serde_json::from_value(spec.clone()).unwrap()));
             assert_eq!(found.len(), expected, "{spec}: {found:?}");
         }
     }
@@ -393,7 +425,7 @@ mod tests {
                 "values": { "configMaps": [{ "name": "a", "key": "a", "rollout": { "newTemplates": choice } }] },
                 "sidecar": { "applications": [{ "serviceAccount": "b", "files": [{ "key": "a" }] }] },
             });
-            let found = warnings(&OverlayNode::new("mesh", serde_json::from_value(spec).unwrap()));
+            let found = messages(&OverlayNode::new("mesh", serde_json::from_value(spec).unwrap()));
             assert_eq!(found.len(), usize::from(expected.is_some()), "{choice:?}: {found:?}");
             assert!(expected.is_none_or(|text| found[0].contains(text)), "{found:?}");
         }

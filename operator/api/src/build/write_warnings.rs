@@ -7,7 +7,7 @@ use overlay_protocol::identity::TopicFilter;
 
 use super::clients::{SidecarUser, application_below, report_right, sidecar_users};
 use super::files::{config_maps, has_files};
-use crate::resource::OverlayNode;
+use crate::resource::{OverlayNode, Warning, WarningKind};
 
 /// The size of the status is limited. Further warnings appear when these are dealt with.
 const MAX_WARNINGS: usize = 16;
@@ -25,8 +25,8 @@ struct Reports {
     keys: TopicFilter,
 }
 
-/// One line for each such entry.
-pub(super) fn write_warnings(node: &OverlayNode) -> BTreeSet<String> {
+/// A warning for each such entry.
+pub(super) fn write_warnings(node: &OverlayNode) -> BTreeSet<Warning> {
     let reports = reports(node);
     let mut warnings = BTreeSet::new();
     for holder in holders(node) {
@@ -65,15 +65,19 @@ fn reports(node: &OverlayNode) -> Vec<Reports> {
 }
 
 /// The operator narrows the rights that it adds for `files`, but leaves those in the spec as they are.
-fn nested_reports(node: &OverlayNode, right: &TopicFilter) -> Option<String> {
+fn nested_reports(node: &OverlayNode, right: &TopicFilter) -> Option<Warning> {
     let name = right.as_str().strip_prefix(REPORT_PREFIX)?.strip_suffix("/*")?;
     let other = application_below(node, name)?;
     let narrow = overlay_files::narrow_report_right(name);
-    Some(format!("values.write has {right}, which includes the reports of the application {other}: write {narrow}"))
+    Some(Warning::new(
+        WarningKind::DoubtfulSpec,
+        format!("values.write has {right}, which includes the reports of the application {other}"),
+        format!("write {narrow}"),
+    ))
 }
 
 /// Names one example of each kind of key that `right` should not include.
-fn foreign_keys(node: &OverlayNode, reports: &[Reports], holder: &Holder<'_>, right: &TopicFilter) -> Option<String> {
+fn foreign_keys(node: &OverlayNode, reports: &[Reports], holder: &Holder<'_>, right: &TopicFilter) -> Option<Warning> {
     let overlaps = |keys: &TopicFilter| right.covers(keys) || keys.covers(right);
     let mut dangers = Vec::new();
     if let Some(key) = config_maps(node).iter().filter_map(|source| source.target()).find(|key| overlaps(key)) {
@@ -88,7 +92,8 @@ fn foreign_keys(node: &OverlayNode, reports: &[Reports], holder: &Holder<'_>, ri
     }
     (!dangers.is_empty()).then(|| {
         let dangers = dangers.join(" and ");
-        format!("values.write of {} has {right}, which lets it {dangers}: list only its own keys", holder.title)
+        let problem = format!("values.write of {} has {right}, which lets it {dangers}", holder.title);
+        Warning::new(WarningKind::DoubtfulSpec, problem, "list only its own keys")
     })
 }
 
@@ -97,6 +102,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn messages(node: &OverlayNode) -> BTreeSet<String> {
+        write_warnings(node).iter().map(Warning::to_string).collect()
+    }
 
     #[test]
     fn a_right_that_reaches_the_files_of_others_is_named_for_every_kind_of_holder() {
@@ -120,7 +129,7 @@ mod tests {
                     { "serviceAccount": "blog", "values": values },
                 ] },
             });
-            let found = write_warnings(&OverlayNode::new("mesh", serde_json::from_value(spec).unwrap()));
+            let found = messages(&OverlayNode::new("mesh", serde_json::from_value(spec).unwrap()));
             assert_eq!(found.len(), if expected.is_some() { 3 } else { 0 }, "{right}: {found:?}");
             assert!(expected.is_none_or(|text| found.iter().all(|warning| warning.contains(text))), "{found:?}");
         }
@@ -129,7 +138,7 @@ mod tests {
     #[test]
     fn a_mesh_without_files_may_allow_all_keys() {
         let spec = json!({ "sidecar": { "values": { "write": ["*"] } } });
-        assert!(write_warnings(&OverlayNode::new("mesh", serde_json::from_value(spec).unwrap())).is_empty());
+        assert!(messages(&OverlayNode::new("mesh", serde_json::from_value(spec).unwrap())).is_empty());
     }
 
     #[test]
@@ -139,7 +148,7 @@ mod tests {
                 { "serviceAccount": "billing", "values": { "write": [format!("{REPORT_PREFIX}{right}")] } },
                 { "namespace": "billing", "serviceAccount": "audit" },
             ] } });
-            let found = write_warnings(&OverlayNode::new("mesh", serde_json::from_value(spec).unwrap()));
+            let found = messages(&OverlayNode::new("mesh", serde_json::from_value(spec).unwrap()));
             assert_eq!(found.len(), expected, "{right}: {found:?}");
         }
     }

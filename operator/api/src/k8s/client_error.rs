@@ -13,10 +13,14 @@ use hyper::{Response, StatusCode};
 use kube::Config;
 use kube::client::{AuthError, DynBody, RustlsTlsError};
 use kube::config::KubeconfigError;
+use serde_json::json;
 use tower::BoxError;
 
 /// The end of the message for an error response that is not in the API server's format.
 pub const PROXY_HINT: &str = "a proxy may have answered for the API server";
+
+/// The `reason` of the error that stands for a web page. No API server sends it.
+pub const WEB_PAGE: &str = "WebPage";
 
 /// The cause in [`ConnectError::NoCluster`].
 pub const NO_CLUSTER: &str = "no file in KUBECONFIG or ~/.kube/config chooses a cluster";
@@ -142,7 +146,8 @@ pub(super) fn plugin_name(command: &str) -> String {
     }
 }
 
-/// Replaces a web page with an error of one line. kube would make an error page its message, and parse a login page as JSON.
+/// Replaces a web page with an error in the API server's format. kube would make an error page its message, and parse
+/// a login page as JSON.
 pub(super) fn replace_web_page(mut response: Response<Box<DynBody>>) -> Response<Box<DynBody>> {
     let is_page = response.headers().get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"text/html"));
     if !is_page {
@@ -152,8 +157,10 @@ pub(super) fn replace_web_page(mut response: Response<Box<DynBody>>) -> Response
     if !status.is_client_error() && !status.is_server_error() {
         *response.status_mut() = StatusCode::BAD_GATEWAY;
     }
-    let message = Bytes::from(format!("{status}, as a web page: {PROXY_HINT}"));
-    let body: Box<DynBody> = Box::new(Full::new(message).map_err(BoxError::from));
+    let message = format!("{status}, as a web page: {PROXY_HINT}");
+    let error =
+        json!({ "status": "Failure", "code": response.status().as_u16(), "reason": WEB_PAGE, "message": message });
+    let body: Box<DynBody> = Box::new(Full::new(Bytes::from(error.to_string())).map_err(BoxError::from));
     response.map(|_| body)
 }
 
@@ -178,4 +185,22 @@ pub fn describe(error: &kube::Error) -> String {
 /// `error`, its source, and so on.
 fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     std::iter::successors(Some(error), |error| (*error).source())
+}
+
+#[cfg(test)]
+mod tests {
+    use kube::core::Status;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_web_page_becomes_an_error_with_a_reason() {
+        for (code, expected) in [(403, 403), (200, 502)] {
+            let page: Box<DynBody> = Box::new(Full::new(Bytes::from("<p>")).map_err(BoxError::from));
+            let response = Response::builder().status(code).header(CONTENT_TYPE, "text/html").body(page).unwrap();
+            let body = replace_web_page(response).into_body().collect().await.unwrap().to_bytes();
+            let status: Status = serde_json::from_slice(&body).unwrap();
+            assert_eq!((status.reason.as_str(), status.code), (WEB_PAGE, expected));
+        }
+    }
 }

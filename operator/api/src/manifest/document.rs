@@ -137,7 +137,8 @@ fn null_switches(root: &Child, source: &str, document: usize) -> Vec<ManifestErr
         for switch in NullSwitch::in_manifest(&item.node.to_value()) {
             let field = switch.field();
             let line = item.node.line_of(&field);
-            warnings.push(ManifestError { document, line, field, ..ManifestError::file(source, switch.warning()) });
+            let message = format!("{}: {}", NullSwitch::PROBLEM, switch.remedy());
+            warnings.push(ManifestError { document, line, field, ..ManifestError::file(source, message) });
         }
     }
     warnings

@@ -6,7 +6,8 @@ use serde_json::{Map, Value};
 
 use super::error::Violation;
 
-/// A keyword of our schema: what a value must be, in words. Messages use it instead of a type, pattern or maximum.
+/// A keyword of our schema: what a value must be, such as "must be a number". Messages use it instead of a type,
+/// pattern or maximum.
 pub(super) const EXPECTED: &str = "x-expected";
 
 /// Adds the violations that `error` stands for to `out`.
@@ -31,7 +32,7 @@ fn describe_value(error: &ValidationError<'_>, schema: &Value) -> String {
     if let (Kind::Pattern { .. } | Kind::AnyOf { .. } | Kind::Type { .. } | Kind::Maximum { .. }, Some(expected)) =
         (error.kind(), expected(error, schema))
     {
-        return format!("must be {expected}, not {value}");
+        return format!("{expected}, not {value}");
     }
     match error.kind() {
         Kind::Pattern { pattern } => format!("must match {pattern}, not {value}"),

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::error::Violation;
 use super::message;
-use crate::resource;
+use crate::resource::{self, ObjectRule};
 
 /// The schema of the CRD in the forms that validation needs.
 struct Schema {
@@ -91,14 +91,11 @@ fn find_duplicate_keys(value: &Value, schema: &Value, path: &str, violations: &m
     }
 }
 
-/// A rule on the whole object can only point to `metadata`. Its message starts with the field instead.
 fn from_rule(error: cel::ValidationError) -> Violation {
-    if error.field_path.is_empty()
-        && let Some((field, message)) = error.message.split_once(": ")
-    {
-        return Violation::new(field, message);
+    match ObjectRule::find(&error.rule) {
+        Some(rule) if error.kind == cel::ErrorKind::ValidationFailure => Violation::new(rule.field, rule.message),
+        _ => Violation::new(error.field_path, error.message),
     }
-    Violation::new(error.field_path, error.message)
 }
 
 /// Drops fields and map entries that are null, because no field is nullable. Keeps null elements of lists
@@ -137,7 +134,7 @@ fn make_strict(schema: &mut Value) {
     if map.get("pattern").is_some_and(|pattern| pattern == resource::QUANTITY_PATTERN) {
         map.remove("not");
         map.insert("type".into(), json!(["number", "string"]));
-        map.insert(message::EXPECTED.into(), "a number such as 2, 500m or 64Mi".into());
+        map.insert(message::EXPECTED.into(), "must be a number such as 2, 500m or 64Mi".into());
     }
     if map.contains_key("x-kubernetes-int-or-string") {
         map.insert("type".into(), json!(["integer", "string"]));
@@ -156,11 +153,12 @@ fn make_strict(schema: &mut Value) {
     }
 }
 
-/// What the field must be according to its rule, if it is a duration or a mode.
+/// The message of the field's rule, if the field is a duration or a mode. That message also explains how to write one.
 fn notation(schema: &Map<String, Value>) -> Option<&str> {
     let rule = schema.get("x-kubernetes-validations")?.get(0)?;
-    let expected = rule.get("message")?.as_str()?.strip_prefix("must be ")?;
-    ["a duration", "an octal number"].iter().any(|start| expected.starts_with(start)).then_some(expected)
+    let is_duration = rule.get("rule")?.as_str()?.contains("duration(self)");
+    let is_mode = schema.get("maximum").is_some_and(|maximum| maximum == 0o777);
+    if is_duration || is_mode { rule.get("message")?.as_str() } else { None }
 }
 
 /// The fields that the `metadata` of any object may have.
@@ -183,14 +181,14 @@ fn metadata_schema() -> Value {
             "name": { "type": "string", "minLength": 1 },
             "namespace": {
                 "type": "string", "maxLength": 63, "pattern": "^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$",
-                (message::EXPECTED): "lowercase letters, digits and '-', and start and end with a letter or digit",
+                (message::EXPECTED): "must be lowercase letters, digits and '-', and start and end with a letter or digit",
             },
             "labels": {
                 "type": "object",
                 "propertyNames": { "pattern": key },
                 "additionalProperties": {
                     "type": "string", "maxLength": 63, "pattern": format!("^({name})?$"),
-                    (message::EXPECTED): "letters, digits, '-', '_' and '.', and start and end with a letter or digit",
+                    (message::EXPECTED): "must be letters, digits, '-', '_' and '.', and start and end with a letter or digit",
                 },
             },
             "annotations": {
@@ -210,4 +208,37 @@ fn metadata_schema() -> Value {
             "uid": { "type": "string" },
         },
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_and_modes_are_known_whatever_their_messages_say() {
+        let crd = resource::crd_schema().unwrap();
+        for (path, expected) in [
+            ("drain/properties/timeout", Some("reworded")),
+            ("sidecar/properties/applications/items/properties/files/items/properties/mode", Some("reworded")),
+            ("limits/properties/memory", None),
+        ] {
+            let mut field = crd.pointer(&format!("/properties/spec/properties/{path}")).unwrap().clone();
+            field["x-kubernetes-validations"][0]["message"] = "reworded".into();
+            assert_eq!(notation(field.as_object().unwrap()), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_rule_on_the_whole_object_names_its_field_whatever_its_message_says() {
+        let mut crd = SCHEMA.as_ref().unwrap().crd.clone();
+        let rules = crd["x-kubernetes-validations"].as_array_mut().unwrap();
+        for rule in rules {
+            assert!(ObjectRule::find(rule["rule"].as_str().unwrap()).is_some(), "{rule}");
+            rule["message"] = "spec: reworded".into();
+        }
+        let node = cel::apply_defaults(&crd, &json!({ "metadata": { "name": "a".repeat(49) }, "spec": {} }));
+        let errors = cel::Validator::new().validate(&crd, &node, None).unwrap_err();
+        let fields: Vec<_> = errors.into_iter().map(|error| from_rule(error).field).collect();
+        assert_eq!(fields, ["metadata.name"]);
+    }
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::files::ConfigMapSource;
 use super::rollout::{RolloutState, RolloutStatus};
+use super::warning::Warning;
 
 /// An entry of spec.values.configMaps that is in force.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -27,6 +28,10 @@ pub struct ConfigMapStatus {
     /// Why the ConfigMap is not written to the mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
+    /// LookupFailed, if the message says that the operator cannot resolve the names of the mesh. Otherwise it is absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub message_kind: Option<MessageKind>,
     /// The progress of the ConfigMap's rollout, which tests each change on canary pods first. It is present if the
     /// ConfigMap's item in spec.values.configMaps sets rollout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -66,6 +71,16 @@ impl ConfigMapStatus {
             None => format!("ConfigMap {} is not written to {}: {reason}", self.name, self.target),
         }
     }
+}
+
+/// The cause in the message of a ConfigMap or key, where a program has to know it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MessageKind {
+    /// The operator cannot resolve the names of the mesh's Services.
+    LookupFailed,
+    /// A kind that a later operator has written.
+    #[serde(other)]
+    Unknown,
 }
 
 /// How the last attempt to write a ConfigMap has ended.
@@ -177,6 +192,10 @@ pub struct FileStatus {
     /// Why the operator can't tell which pods have the key's current version, or why the key has no version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
+    /// LookupFailed, if the message says that the operator cannot resolve the names of the mesh. Otherwise it is absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub message_kind: Option<MessageKind>,
     /// Up to three pods that have not applied the key's current version. Pods that have failed come first, and pods
     /// that are being replaced come last.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -185,15 +204,15 @@ pub struct FileStatus {
     /// environment variables. Warnings do not affect the field state.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The kind, problem and remedy of each warning.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warning_details: Vec<Warning>,
     /// The last change of the key's value. It stays in the status while the mesh is unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_change: Option<FileChange>,
 }
 
 impl FileStatus {
-    /// The message of a ConfigMap or key while the operator cannot resolve the names of the mesh.
-    pub const LOOKUP_FAILED: &str = "the operator's DNS lookup of the mesh's Services fails";
-
     /// Whether pods have failed on the content, even if they are gone by now.
     #[must_use]
     pub fn has_failures(&self) -> bool {

@@ -7,10 +7,11 @@
 //!
 //! | Modules | Content |
 //! | --- | --- |
+//! | `object_rules` | the rules that read the name of the resource |
 //! | `spec` | the resource, and the top level of its spec |
 //! | `pod` to `logging` | the sections of the spec |
 //! | `duration`, `size`, `size_check`, `timestamp` | amounts with units, and times |
-//! | `trust`, `file_status`, `availability`, `findings`, `versions`, `status` | the status |
+//! | `trust`, `warning`, `file_status`, `availability`, `findings`, `versions`, `status` | the status |
 //! | `old_forms` | the statuses that earlier operators have stored |
 //! | `generation` | whether the status is about the latest spec |
 //! | `null_switches` | fields of a manifest that are `null` where `{}` was meant |
@@ -20,6 +21,7 @@
 // The KubeSchema derive puts a public copy of the struct inside a function.
 #![allow(unreachable_pub)]
 
+mod object_rules;
 mod spec;
 mod pod;
 mod transports;
@@ -43,6 +45,7 @@ mod size;
 mod size_check;
 mod timestamp;
 mod trust;
+mod warning;
 mod file_status;
 mod availability;
 mod findings;
@@ -60,7 +63,7 @@ pub use crd::crd_schema;
 pub use crd::{CrdError, crd, crd_json, crd_yaml};
 pub use duration::{Duration, DurationError};
 pub use file_status::{
-    ConfigMapState, ConfigMapStatus, FileChange, FileEntry, FileFailure, FileState, FileStatus, PodBehind,
+    ConfigMapState, ConfigMapStatus, FileChange, FileEntry, FileFailure, FileState, FileStatus, MessageKind, PodBehind,
     SignalSender, Takeover,
 };
 pub use files::{ConfigMapSource, FileMount, Notify, Signal, SignalName};
@@ -70,6 +73,7 @@ pub use limits::{Limits, Timeouts};
 pub use logging::{LogFormat, LogLevel, Logging};
 pub use network_policy::{NetworkPeer, NetworkPolicy};
 pub use null_switches::{LAST_APPLIED, NullSwitch};
+pub(crate) use object_rules::ObjectRule;
 pub use objects::{Cache, Storage};
 pub use overlay_process::quantity::{equal as equal_quantities, nanos as quantity_nanos, units as quantity_units};
 pub use peers::{MAX_PEERS, PeerTransport, Peers, StaticPeer};
@@ -91,6 +95,7 @@ pub use trust::{KeyStatus, RotationPhase, TrustStatus};
 pub use values::Values;
 pub use versions::Versions;
 pub use versions::minor_version;
+pub use warning::{Warning, WarningKind};
 
 /// The API group.
 pub const GROUP: &str = "overlay.rustyonions.io";

@@ -20,13 +20,15 @@ pub enum NullSwitch {
 }
 
 impl NullSwitch {
-    /// The warning that follows the field's name.
-    pub(crate) fn warning(self) -> String {
+    /// What follows the field's name in a warning.
+    pub(crate) const PROBLEM: &str = "has no value, so it is off";
+
+    pub(crate) fn remedy(self) -> String {
         let smallest_value = match self {
             Self::NetworkPolicy => "{}",
             Self::Rollout(_) => "its newTemplates",
         };
-        format!("has no value, so it is off: write {smallest_value} to turn it on, or remove it")
+        format!("write {smallest_value} to turn it on, or remove it")
     }
 
     /// Those in the manifest of an OverlayNode.

@@ -3,14 +3,24 @@
 //! [`convert`] runs whenever a status is parsed, so that all other code sees only today's form. The chart's admission
 //! policy reads the raw status, and has its own rules in `_pending.tpl`.
 
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
 use super::availability::DaemonLoss;
+use super::file_status::MessageKind;
 use super::files::FileMount;
 use super::findings::{Finding, FindingKind};
 use super::status::{ApplicationFiles, OverlayNodeStatus, UNOBSERVED};
 use super::versions::minor_version;
+use super::warning::{Warning, WarningKind};
 
 /// The first version that writes `status.findings`.
 const FIRST_WITH_FINDINGS: (u32, u32) = (0, 12);
+/// The first version that writes the kinds of warnings and messages.
+const FIRST_WITH_KINDS: (u32, u32) = (0, 13);
+/// A part of the message about a failed lookup, up to version 0.12.
+const LOOKUP_FAILED: &str = "the operator's DNS lookup of the mesh's Services fails";
+/// What follows the pod's name in the warning about its memory limit, up to version 0.12.
+const LOW_MEMORY_LIMIT: &str = " has a memory limit of ";
 /// How the message of a partition begins in the condition `Degraded`, up to version 0.11.
 const PARTITION_HEADLINE: &str = "the mesh is partitioned";
 /// How the other findings begin, up to version 0.11. Each is a warning, or a part of the condition `ValuesReady`.
@@ -27,8 +37,23 @@ const HEADLINES: [(FindingKind, &str); 10] = [
     (FindingKind::ValuesLost, "values that were written before"),
 ];
 
+impl Serialize for OverlayNodeStatus {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Self::serialize(self, serializer)
+    }
+}
+
+/// Every reader gets today's form, whichever operator has written the status.
+impl<'de> Deserialize<'de> for OverlayNodeStatus {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut status = Self::deserialize(deserializer)?;
+        convert(&mut status);
+        Ok(status)
+    }
+}
+
 /// Fills in the members that the writer of `status` did not have.
-pub(super) fn convert(status: &mut OverlayNodeStatus) {
+fn convert(status: &mut OverlayNodeStatus) {
     if status.is_placeholder() {
         return;
     }
@@ -38,6 +63,10 @@ pub(super) fn convert(status: &mut OverlayNodeStatus) {
     if status.findings.is_empty() && writer.is_none_or(|writer| writer < FIRST_WITH_FINDINGS) {
         status.findings = findings_in_messages(status);
     }
+    if writer.is_none_or(|writer| writer < FIRST_WITH_KINDS) {
+        infer_message_kinds(status);
+    }
+    infer_warning_details(status);
 }
 
 fn infer_applied_generation(status: &mut OverlayNodeStatus) {
@@ -84,9 +113,53 @@ fn findings_in_messages(status: &OverlayNodeStatus) -> Vec<Finding> {
 }
 
 fn finding(kind: FindingKind, message: &str) -> Finding {
+    let Warning { problem, remedy, .. } = warning(message);
+    Finding { kind, problem, remedy }
+}
+
+/// Up to 0.12, only the words of a message show a failed lookup.
+fn infer_message_kinds(status: &mut OverlayNodeStatus) {
+    let of_config_maps = status.config_maps.iter_mut().map(|item| (&item.message, &mut item.message_kind));
+    let of_files = status.files.iter_mut().map(|item| (&item.message, &mut item.message_kind));
+    for (message, kind) in of_config_maps.chain(of_files) {
+        if message.as_ref().is_some_and(|message| message.contains(LOOKUP_FAILED)) {
+            *kind = Some(MessageKind::LookupFailed);
+        }
+    }
+}
+
+/// Up to 0.12, a status has its warnings only as messages. So has one that is stored under the CRD of 0.12.
+fn infer_warning_details(status: &mut OverlayNodeStatus) {
+    if status.warning_details.is_empty() {
+        let of_findings: Vec<String> = status.findings.iter().map(Finding::to_string).collect();
+        let others = status.warnings.iter().filter(|message| !of_findings.contains(message));
+        status.warning_details = others.map(|message| warning(message)).collect();
+    }
+    for file in status.files.iter_mut().filter(|file| file.warning_details.is_empty()) {
+        file.warning_details = file.warnings.iter().map(|message| warning(message)).collect();
+    }
+}
+
+/// The remedy is what follows the last colon. Only one kind matters to any reader.
+fn warning(message: &str) -> Warning {
+    let kind = if message.contains(LOW_MEMORY_LIMIT) { WarningKind::LowMemoryLimit } else { WarningKind::Unknown };
     match message.rsplit_once(": ") {
-        Some((problem, remedy)) => Finding { kind, problem: problem.to_owned(), remedy: Some(remedy.to_owned()) },
-        None => Finding { kind, problem: message.to_owned(), remedy: None },
+        Some((problem, remedy)) => Warning::new(kind, problem, remedy),
+        None => Warning::without_remedy(kind, message),
+    }
+}
+
+impl OverlayNodeStatus {
+    /// Removes the members that the CRD of 0.12 lacks. The messages still say everything.
+    pub fn remove_kinds(&mut self) {
+        self.warning_details.clear();
+        for config_map in &mut self.config_maps {
+            config_map.message_kind = None;
+        }
+        for file in &mut self.files {
+            file.message_kind = None;
+            file.warning_details.clear();
+        }
     }
 }
 

@@ -40,15 +40,9 @@ pub const MAX_SMALL_MESH: u32 = 100;
     status = "OverlayNodeStatus",
     derive = "PartialEq",
     doc = "A mesh of overlay daemons. A message published at one daemon reaches the subscribers of all.",
-    validation = Rule::new("size(self.metadata.name) <= 48")
-        .message("metadata.name: must be at most 48 characters")
-        .reason(Reason::FieldValueInvalid),
-    validation = Rule::new("self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')")
-        .message("metadata.name: must be lowercase letters, digits and '-', start with a letter and end with a letter or digit")
-        .reason(Reason::FieldValueInvalid),
-    validation = Rule::new("!has(self.spec.peers.static) || !self.spec.peers.static.exists(peer, peer.name.matches('-[0-9]+$') && peer.name.substring(0, peer.name.lastIndexOf('-')) == self.metadata.name)")
-        .message("spec.peers.static: a peer must not be named like a replica, which is the OverlayNode's name, '-' and a number")
-        .reason(Reason::FieldValueInvalid),
+    validation = crate::resource::object_rules::NAME_LENGTH.in_crd(),
+    validation = crate::resource::object_rules::NAME_CHARACTERS.in_crd(),
+    validation = crate::resource::object_rules::PEER_NAMES.in_crd(),
     scale(
         spec_replicas_path = ".spec.replicas",
         status_replicas_path = ".status.replicas",

@@ -3,24 +3,24 @@
 use k8s_openapi::api::core::v1::{Container, EnvVar, LocalObjectReference, ResourceRequirements, Volume, VolumeMount};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::availability::{DaemonLoss, ZoneStatus};
 use super::file_status::{ConfigMapStatus, FileEntry, FileStatus, SignalSender, Takeover};
 use super::files::FileMount;
 use super::findings::{Finding, FindingKind};
-use super::old_forms;
 use super::security::KeyExchange;
 use super::timestamp::time;
 use super::trust::TrustStatus;
 use super::versions::Versions;
+use super::warning::Warning;
 
 /// `observedGeneration` in the CRD's default status.
 pub(super) const UNOBSERVED: i64 = -1;
 
 /// The observed state of an OverlayNode.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-// With `remote`, serde derives inherent functions, which the implementations of its traits below call.
+// With `remote`, serde derives inherent functions, which the implementations of its traits in `old_forms` call.
 #[serde(remote = "Self", rename_all = "camelCase", default)]
 #[schemars(rename = "OverlayNodeStatus")]
 pub struct OverlayNodeStatus {
@@ -73,6 +73,9 @@ pub struct OverlayNodeStatus {
     /// Warnings about things that do not stop the mesh, but are probably mistakes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The kind, problem and remedy of each warning that is not among the findings.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warning_details: Vec<Warning>,
     /// The lasting troubles of the mesh's links, zones, values and ConfigMaps. Each also appears as a message, in a
     /// warning or a condition.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -107,21 +110,6 @@ pub struct OverlayNodeStatus {
     /// The Lease of the operator that keeps configMaps and files up to date, as NAMESPACE/NAME.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub operator_lease: Option<String>,
-}
-
-impl Serialize for OverlayNodeStatus {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        Self::serialize(self, serializer)
-    }
-}
-
-/// Every reader gets today's form, whichever operator has written the status.
-impl<'de> Deserialize<'de> for OverlayNodeStatus {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let mut status = Self::deserialize(deserializer)?;
-        old_forms::convert(&mut status);
-        Ok(status)
-    }
 }
 
 /// The values of a mesh.

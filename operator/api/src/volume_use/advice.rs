@@ -5,6 +5,8 @@
 //!
 //! operator/docs/config-maps.md#what-a-broken-file-does names the recommended and the dangerous combinations.
 
+use crate::resource::{Warning, WarningKind};
+
 /// Whether the key has a rollout, and if so, its `newTemplates`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rollout {
@@ -46,9 +48,11 @@ pub(super) struct Setup<'a> {
 
 // A probe may only read a file, as `curl --cacert FILE` does. The text must be true for that too.
 const OUTAGE: &str = "has a probe that uses the files, but no rollout, so a version that fails the probe can make all pods \
-                      unready at once: if it checks a file that you change, turn rollout on, or remove that check from the probe";
+                      unready at once";
+const AVOID_OUTAGE: &str = "if it checks a file that you change, turn rollout on, or remove that check from the probe";
 const UNCONFIRMED: &str = "has a program that does not confirm a version, so a broken one that it ignores can pass the \
-                           rollout: use notify in files, or check the files by their path in the command of its readinessProbe";
+                           rollout";
+const CONFIRM: &str = "use notify in files, or check the files by their path in the command of its readinessProbe";
 
 // The remedies for a pod with a checksum annotation.
 const TURN_OFF: &str = "turn it off, as operator/docs/config-maps.md#the-checksum-annotation describes";
@@ -61,7 +65,7 @@ const KEEP_FOR_RESTARTS: &str = "keep it for as long as a change needs a restart
 const KEEP: &str = "keep it, unless the program can refuse a version by notify";
 
 /// The warnings for a setup, with their remedies.
-pub(super) fn advise(setup: Setup<'_>) -> Vec<String> {
+pub(super) fn advise(setup: Setup<'_>) -> Vec<Warning> {
     let mut warnings = Vec::from_iter(main_warning(setup));
     // Whatever the user does about the probe, such a pod needs its checksum.
     if let Setup { rollout: Rollout::Off, probe: Probe::Checked, checksum: Some(name), needs_restarts: true, .. } =
@@ -73,15 +77,15 @@ pub(super) fn advise(setup: Setup<'_>) -> Vec<String> {
 }
 
 /// The first row that matches decides.
-fn main_warning(setup: Setup<'_>) -> Option<String> {
+fn main_warning(setup: Setup<'_>) -> Option<Warning> {
     use Probe::{Checked, Unchecked};
     use Reload::{Neither, Notify, Signal};
     use Rollout::{Latest, Off, Stable};
 
     let Setup { rollout, reload, probe, checksum, needs_restarts } = setup;
     match (rollout, reload, probe, checksum) {
-        (Off, _, Checked, _) => Some(OUTAGE.to_owned()),
-        (Stable | Latest, Signal | Neither, Unchecked, None) => Some(UNCONFIRMED.to_owned()),
+        (Off, _, Checked, _) => Some(weakness(OUTAGE, AVOID_OUTAGE)),
+        (Stable | Latest, Signal | Neither, Unchecked, None) => Some(weakness(UNCONFIRMED, CONFIRM)),
         (_, _, _, None) => None,
 
         (Off | Stable, Notify, _, Some(name)) if !needs_restarts => Some(about_checksum(name, TURN_OFF)),
@@ -96,6 +100,12 @@ fn main_warning(setup: Setup<'_>) -> Option<String> {
     }
 }
 
-fn about_checksum(annotation: &str, remedy: &str) -> String {
-    format!("has the annotation {annotation}. If that covers the ConfigMap, each change restarts all pods: {remedy}")
+fn about_checksum(annotation: &str, remedy: &str) -> Warning {
+    let problem =
+        format!("has the annotation {annotation}. If that covers the ConfigMap, each change restarts all pods");
+    weakness(&problem, remedy)
+}
+
+fn weakness(problem: &str, remedy: &str) -> Warning {
+    Warning::new(WarningKind::WeakSafeguards, problem, remedy)
 }

@@ -4,7 +4,7 @@
 //! `subPath` and an environment variable change only with a restart.
 //!
 //! The input is a pod that already has its follower, so that `inject` and the status give the same warnings. Each
-//! warning is a sentence without a subject, such as "has no readinessProbe". The caller puts the pod or its workload in
+//! problem is a sentence without a subject, such as "has no readinessProbe". The caller puts the pod or its workload in
 //! front.
 //!
 //! `safeguards` reads what protects a pod from a broken version, and `advice` judges that. `nested_mounts` finds mounts
@@ -22,7 +22,7 @@ use crate::build::{FILES_VOLUME_PREFIX, files_volume, kubelet_volume, labels, la
 use crate::k8s::pod_json::{
     ConfigMapVolume, containers, has_sub_path, lasting_containers, list, mounts, program_mounts, sources, text,
 };
-use crate::resource::Takeover;
+use crate::resource::{Takeover, Warning, WarningKind};
 
 /// Kustomize adds ten of these characters to the name of a ConfigMap that it generates.
 const KUSTOMIZE_HASH: &str = "bcdfghkmt2456789";
@@ -41,7 +41,7 @@ pub struct VolumeUse {
     /// Why the program never gets a version that the operator can track, not even by a restart.
     pub obstacle: Option<String>,
     /// Why a change may not reach the program, or may harm it.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Warning>,
 }
 
 impl VolumeUse {
@@ -90,11 +90,14 @@ impl VolumeUse {
                 let path = text(&mount["mountPath"]);
                 if has_sub_path(mount) && start_config_map.is_some() {
                     self.has_sub_path = true;
-                    self.warnings
-                        .push(format!("mounts {path} with subPath, so each change needs a restart: mount the folder"));
+                    self.warnings.push(missed_changes(
+                        format!("mounts {path} with subPath, so each change needs a restart"),
+                        "mount the folder",
+                    ));
                 } else {
                     let advice = takeover_advice(pod, volume, takeover, start_config_map);
-                    self.warnings.push(format!("gets {path} from the kubelet, late and untracked: {advice}"));
+                    let problem = format!("gets {path} from the kubelet, late and untracked");
+                    self.warnings.push(missed_changes(problem, advice));
                 }
             }
         }
@@ -102,7 +105,7 @@ impl VolumeUse {
         // If no known version reaches the program, then the last warning is the reason, and becomes the obstacle.
         if self.is_unmounted && !self.has_sub_path {
             let missing = format!("does not mount ConfigMap {name}: give it that volume, or set mountPath in files");
-            self.obstacle = Some(self.warnings.pop().unwrap_or(missing));
+            self.obstacle = Some(self.warnings.pop().map_or(missing, |warning| warning.to_string()));
         }
     }
 
@@ -111,9 +114,10 @@ impl VolumeUse {
         let name = &takeover.config_map;
         self.warnings.extend(outdated_volumes(pod, index, takeover, safeguards));
         if self.is_read_only_at_start {
-            self.warnings.push(format!(
+            let problem = format!(
                 "mounts the folder of ConfigMap {name} only in init containers, so each change needs a restart"
-            ));
+            );
+            self.warnings.push(Warning::without_remedy(WarningKind::MissedChanges, problem));
         }
         let variables_warning = variables_warning(pod, name);
         self.has_variables = variables_warning.is_some();
@@ -121,8 +125,12 @@ impl VolumeUse {
     }
 }
 
+fn missed_changes(problem: impl Into<String>, remedy: &str) -> Warning {
+    Warning::new(WarningKind::MissedChanges, problem, remedy)
+}
+
 /// Returns a warning if this pod's follower mounts other ConfigMaps than the follower of a new pod would.
-fn outdated_volumes(pod: &Value, index: usize, takeover: &Takeover, safeguards: Safeguards) -> Option<String> {
+fn outdated_volumes(pod: &Value, index: usize, takeover: &Takeover, safeguards: Safeguards) -> Option<Warning> {
     let start_config_map = config_map_of(pod, &kubelet_volume(index))?;
     let has_latest = config_map_of(pod, &latest_volume(index)).is_some();
     let problem = if start_config_map != takeover.original && !safeguards.lacks_stable_copy(takeover) {
@@ -132,7 +140,7 @@ fn outdated_volumes(pod: &Value, index: usize, takeover: &Takeover, safeguards: 
     } else {
         return None;
     };
-    Some(format!("{problem}: restart it. If its manifest came from inject, run that again first"))
+    Some(missed_changes(problem, "restart it. If its manifest came from inject, run that again first"))
 }
 
 /// The ConfigMap of the volume with this name.
@@ -142,10 +150,10 @@ fn config_map_of<'a>(pod: &'a Value, name: &str) -> Option<&'a str> {
 }
 
 /// The warning for a pod whose containers see each other's processes, although its manifest forbids that.
-pub fn overridden_isolation(pod: &Value) -> Option<String> {
-    let warning =
-        "has shareProcessNamespace set to false, which signal in files overrides: set it to true, or use notify";
-    pod["metadata"]["annotations"].get(labels::PROCESS_SHARING).map(|_| warning.to_owned())
+pub fn overridden_isolation(pod: &Value) -> Option<Warning> {
+    pod["metadata"]["annotations"].get(labels::PROCESS_SHARING)?;
+    let problem = "has shareProcessNamespace set to false, which signal in files overrides";
+    Some(Warning::new(WarningKind::PodConflict, problem, "set it to true, or use notify"))
 }
 
 /// The names of the ConfigMaps in a volume.
@@ -165,11 +173,12 @@ fn takeover_advice(pod: &Value, volume: &Value, takeover: &Takeover, start_confi
 }
 
 /// Returns a warning if a volume has the ConfigMap `name` with a suffix of kustomize, as in `app-5f8k2m9b7c`.
-fn kustomize_warning(volumes: &[Value], name: &str) -> Option<String> {
+fn kustomize_warning(volumes: &[Value], name: &str) -> Option<Warning> {
     let base = without_hash(name).unwrap_or(name);
     let hashed = volumes.iter().flat_map(config_maps).find(|mounted| without_hash(mounted) == Some(base))?;
-    Some(format!(
-        "mounts ConfigMap {hashed}, which kustomize renames at each change: set generatorOptions.disableNameSuffixHash"
+    Some(missed_changes(
+        format!("mounts ConfigMap {hashed}, which kustomize renames at each change"),
+        "set generatorOptions.disableNameSuffixHash",
     ))
 }
 
@@ -179,13 +188,13 @@ fn without_hash(name: &str) -> Option<&str> {
 }
 
 /// Returns a warning if a container reads the ConfigMap `name` in environment variables.
-fn variables_warning(pod: &Value, name: &str) -> Option<String> {
+fn variables_warning(pod: &Value, name: &str) -> Option<Warning> {
     let reads = |container: &Value| {
         list(&container["envFrom"]).iter().any(|source| source["configMapRef"]["name"] == name)
             || list(&container["env"]).iter().any(|variable| variable["valueFrom"]["configMapKeyRef"]["name"] == name)
     };
-    let warning = format!("also reads ConfigMap {name} in variables, which change only with a restart");
-    containers(pod).any(reads).then_some(warning)
+    let problem = format!("also reads ConfigMap {name} in variables, which change only with a restart");
+    containers(pod).any(reads).then(|| Warning::without_remedy(WarningKind::MissedChanges, problem))
 }
 
 #[cfg(test)]

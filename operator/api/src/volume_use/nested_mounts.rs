@@ -10,9 +10,10 @@ use serde_json::Value;
 
 use crate::build::{TAKEOVERS, files_volume, names};
 use crate::k8s::pod_json::{containers, folder, list, program_mounts, text};
+use crate::resource::{Warning, WarningKind};
 
 /// Returns a warning for each mount without a mount point. `index` is the position of the key in this pod's `files`.
-pub(super) fn warnings(pod: &Value, index: usize) -> BTreeSet<String> {
+pub(super) fn warnings(pod: &Value, index: usize) -> BTreeSet<Warning> {
     let created = created_mount_points(pod, index);
     let fix = match created {
         Some(_) => "move that mount out of the folder, or add it to the manifest and run inject again",
@@ -29,9 +30,10 @@ pub(super) fn warnings(pod: &Value, index: usize) -> BTreeSet<String> {
             for inner in list(&container["volumeMounts"]) {
                 if folder(inner).strip_prefix(&outer).is_some_and(lacks_mount_point) {
                     let path = text(&inner["mountPath"]);
-                    warnings.insert(format!(
-                        "mounts {path} within the read-only folder {outer}, and can't start unless the files have that path: {fix}"
-                    ));
+                    let problem = format!(
+                        "mounts {path} within the read-only folder {outer}, and can't start unless the files have that path"
+                    );
+                    warnings.insert(Warning::new(WarningKind::PodConflict, problem, fix));
                 }
             }
         }

@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::advice::{Probe, Reload, Rollout, Setup, advise};
 use crate::build::{files_volume, names};
 use crate::k8s::pod_json::{containers, lasting_containers, list, program_mounts, text};
-use crate::resource::Takeover;
+use crate::resource::{Takeover, Warning, WarningKind};
 
 /// The settings of the OverlayNode that protect pods from a broken version of one key.
 #[derive(Clone, Copy, Debug, Default)]
@@ -47,7 +47,7 @@ pub(super) fn warnings(
     takeover: Option<&Takeover>,
     safeguards: Safeguards,
     reach: Reach,
-) -> Vec<String> {
+) -> Vec<Warning> {
     // Pods that are meant to end, such as those of a Job, take part in neither a rollout nor a rolling update.
     if pod["spec"]["restartPolicy"].as_str().is_some_and(|policy| policy != "Always") {
         return Vec::new();
@@ -76,7 +76,8 @@ pub(super) fn warnings(
     let setup = Setup { rollout, reload, probe, checksum, needs_restarts: reach != Reach::All };
     let mut warnings = advise(setup);
     if safeguards.has_rollout && containers(pod).all(|container| container["readinessProbe"].is_null()) {
-        warnings.push("has no readinessProbe, so a rollout notices only refusals and crashes: add one".to_owned());
+        let problem = "has no readinessProbe, so a rollout notices only refusals and crashes";
+        warnings.push(Warning::new(WarningKind::WeakSafeguards, problem, "add one"));
     }
     warnings
 }

@@ -39,7 +39,8 @@ fn pod(takeover: &Takeover) -> Value {
 
 /// An empty `expected` means no warning.
 #[track_caller]
-fn assert_warns(warnings: &[String], expected: &str) {
+fn assert_warns(warnings: &[Warning], expected: &str) {
+    let warnings: Vec<String> = warnings.iter().map(Warning::to_string).collect();
     assert_eq!(warnings.is_empty(), expected.is_empty(), "{expected}: {warnings:?}");
     assert!(warnings.concat().contains(expected), "{expected}: {warnings:?}");
 }
@@ -88,7 +89,7 @@ fn an_init_container_reads_only_at_the_start_unless_it_is_a_sidecar() {
 }
 
 /// The warnings for a pod with these settings.
-fn warnings_for([rollout, reload, probe, checksum]: [&str; 4]) -> Vec<String> {
+fn warnings_for([rollout, reload, probe, checksum]: [&str; 4]) -> Vec<Warning> {
     let takeover = match rollout {
         "Stable" => stable(),
         "Latest" => latest(),

@@ -6,7 +6,7 @@
 //! [`apply_body`] escapes those characters, so that data keeps its meaning. [`clean`] replaces them in messages,
 //! because people and tools read a status or an event as YAML too.
 
-use overlay_api::resource::OverlayNodeStatus;
+use overlay_api::resource::{OverlayNodeStatus, Warning};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -32,6 +32,7 @@ pub(crate) fn clean(message: &str) -> String {
 /// them.
 pub(crate) fn clean_messages(status: &mut OverlayNodeStatus) {
     let mut messages: Vec<&mut String> = status.warnings.iter_mut().collect();
+    messages.extend(status.warning_details.iter_mut().flat_map(texts_of));
     messages.extend(status.conditions.iter_mut().map(|condition| &mut condition.message));
     for finding in &mut status.findings {
         messages.push(&mut finding.problem);
@@ -44,6 +45,7 @@ pub(crate) fn clean_messages(status: &mut OverlayNodeStatus) {
     for file in &mut status.files {
         messages.extend(&mut file.message);
         messages.extend(&mut file.warnings);
+        messages.extend(file.warning_details.iter_mut().flat_map(texts_of));
         messages.extend(file.behind.iter_mut().map(|pod| &mut pod.reason));
         let failures = file.last_change.iter_mut().flat_map(|change| &mut change.failures);
         messages.extend(failures.map(|failure| &mut failure.message));
@@ -51,6 +53,10 @@ pub(crate) fn clean_messages(status: &mut OverlayNodeStatus) {
     for message in messages {
         *message = clean(message);
     }
+}
+
+fn texts_of(warning: &mut Warning) -> impl Iterator<Item = &mut String> {
+    [&mut warning.problem].into_iter().chain(&mut warning.remedy)
 }
 
 /// Serialises `object` for a server-side apply, as JSON that keeps its meaning when it is parsed as YAML.
@@ -86,14 +92,15 @@ mod tests {
             let time = "2026-01-01T00:00:00Z";
             let failure = json!({ "application": "a", "refused": true, "message": text });
             let rollout = json!({ "state": "RolledBack", "settings": {}, "message": text });
+            let details = json!([{ "kind": "DoubtfulSpec", "problem": text, "remedy": text }]);
             let status = json!({
-                "warnings": [text],
+                "warnings": [text], "warningDetails": details,
                 "findings": [{ "kind": "LinksMissing", "problem": text, "remedy": text }],
                 "conditions": [{ "type": "Ready", "status": "True", "reason": "A", "lastTransitionTime": time, "message": text }],
                 "configMaps": [{ "name": "a", "target": "a\u{ffff}", "state": "Failed", "message": text, "rollout": rollout }],
                 "files": [{
                     "key": "a\u{ffff}", "state": "Refused", "pods": 1, "applied": 0, "refused": 1, "message": text,
-                    "warnings": [text], "behind": [{ "pod": "a", "reason": text }],
+                    "warnings": [text], "warningDetails": details, "behind": [{ "pod": "a", "reason": text }],
                     "lastChange": { "content": "", "time": time, "failures": [failure] },
                 }],
             });

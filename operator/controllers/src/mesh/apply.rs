@@ -5,6 +5,7 @@
 
 use overlay_api::build::{Objects, names};
 use overlay_api::k8s::client_error::describe;
+use overlay_api::resource::{Warning, WarningKind};
 
 use super::context::Context;
 use super::dereferenced::Dereferenced;
@@ -26,7 +27,7 @@ pub(super) struct PodReport {
     /// Why the next daemon is not stopped yet, or which data may be lost.
     pub gate: Notes,
     /// Why `kubectl drain` cannot evict the pods, or why a drain or the loss of a zone may lose data.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Warning>,
 }
 
 /// Writes the `objects` that differ from the existing ones, and deletes the outdated pods that may restart now.
@@ -71,12 +72,16 @@ pub(super) async fn apply_objects(
         // The user's budget doesn't block evictions while data is at risk.
         let is_data_at_risk = step.notes.eviction_warning.take().is_some();
         if has_own_budget {
-            report.warnings.push(format!(
-                "no drain can evict the pods, which have the {kind}s {name} and {user_budget}: delete one of them"
+            report.warnings.push(Warning::new(
+                WarningKind::Evictions,
+                format!("no drain can evict the pods, which have the {kind}s {name} and {user_budget}"),
+                "delete one of them",
             ));
         } else if is_data_at_risk {
-            report.warnings.push(format!(
-                "a drain may lose objects or values, because the {kind} {user_budget} replaces the operator's: delete it to let drains wait for a second copy"
+            report.warnings.push(Warning::new(
+                WarningKind::Evictions,
+                format!("a drain may lose objects or values, because the {kind} {user_budget} replaces the operator's"),
+                "delete it to let drains wait for a second copy",
             ));
         }
     }

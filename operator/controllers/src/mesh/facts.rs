@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use overlay_api::resource::{Effective, Finding, OverlayNodeStatus, SidecarStatus, TlsStatus, Upgrade};
+use overlay_api::resource::{Effective, Finding, OverlayNodeStatus, SidecarStatus, TlsStatus, Upgrade, Warning};
 
 use super::diagnose::MissingDaemon;
 use super::links::{LinkTrouble, Verdicts};
@@ -159,16 +159,16 @@ pub(super) enum HoldReason {
     AwaitsUpgrade { next_check: Option<Duration> },
 }
 
-/// Messages for `status.warnings`.
+/// The warnings of the status that come neither from findings nor from exported Secrets.
 #[derive(Default)]
 pub(super) struct Warnings {
     /// Settings that are probably mistakes, and reasons why the disruption budget allows no eviction of a daemon.
-    pub general: Vec<String>,
+    pub general: Vec<Warning>,
     /// Requests for new copies of the clients' Secrets, during a rotation of the keys.
-    pub new_copies: Vec<String>,
+    pub new_copies: Vec<Warning>,
     /// A warning for each invalid item of an application's `files`. Such an item is not applied, but the rest of the
     /// spec is. These warnings are separate because they also make the condition `FilesApplied` false.
-    pub invalid_files: Vec<String>,
+    pub invalid_files: Vec<Warning>,
 }
 
 /// The state of the daemons.

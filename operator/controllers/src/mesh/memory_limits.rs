@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use overlay_api::build::{self, memory_advice};
-use overlay_api::resource::{OverlayNode, equal_quantities};
+use overlay_api::resource::{OverlayNode, Warning, WarningKind, equal_quantities};
 
 use super::daemons::container_status;
 
@@ -27,7 +27,7 @@ impl MemoryLimits {
     }
 
     /// Names a pod whose limit is too low for the budget of `node`. The spec's own limit has a warning of its own.
-    pub(super) fn warning(&self, node: &OverlayNode) -> Option<String> {
+    pub(super) fn warning(&self, node: &OverlayNode) -> Option<Warning> {
         node.spec.check_sizes().ok()?;
         let budget = u64::try_from(build::effective(node, None).limits.memory_bytes).ok()?;
         let of_spec = node.spec.resources.as_ref().and_then(|resources| resources.limits.get("memory"));
@@ -35,10 +35,10 @@ impl MemoryLimits {
             self.0.iter().filter(|(limit, _)| of_spec.is_none_or(|spec| !equal_quantities(&spec.0, limit)));
         others.find_map(|(limit, pod)| {
             let advice = memory_advice(limit, budget)?;
-            Some(format!(
-                "{}: {advice}. The limit may come from a resize of the pod, a LimitRange or an earlier spec.resources",
-                build::too_little_memory(pod, limit)
-            ))
+            let remedy = format!(
+                "{advice}. The limit may come from a resize of the pod, a LimitRange or an earlier spec.resources"
+            );
+            Some(Warning::new(WarningKind::LowMemoryLimit, build::too_little_memory(pod, limit), remedy))
         })
     }
 }
@@ -50,7 +50,7 @@ mod tests {
 
     use super::*;
 
-    fn warning(spec_limit: &str, applied: [&str; 2]) -> Option<String> {
+    fn warning(spec_limit: &str, applied: [&str; 2]) -> Option<Warning> {
         let spec = json!({ "resources": { "limits": { "memory": spec_limit } } });
         let pod = |(index, limit)| {
             let container = json!({ "name": names::CONTAINER, "resources": { "limits": { "memory": limit } } });
@@ -64,6 +64,8 @@ mod tests {
     #[test]
     fn only_a_limit_that_is_too_low_and_not_that_of_the_spec_is_named() {
         let shrunk = warning("160Mi", ["160Mi", "96Mi"]).unwrap();
+        assert_eq!(shrunk.kind, WarningKind::LowMemoryLimit);
+        let shrunk = shrunk.to_string();
         assert!(
             shrunk.starts_with("mesh-1 has a memory limit of 96Mi") && shrunk.contains("at least 160Mi"),
             "{shrunk}"

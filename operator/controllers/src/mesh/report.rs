@@ -8,14 +8,14 @@ use k8s_openapi::jiff::Timestamp;
 use kube::Resource;
 use kube::runtime::events::EventType;
 use overlay_api::build::{self, CopiedSecrets, names};
-use overlay_api::resource::{OverlayNode, Upgrade};
+use overlay_api::resource::{FindingKind, OverlayNode, OverlayNodeStatus, Upgrade, Warning, WarningKind};
 
 use super::conditions::{new_troubles, transition};
 use super::context::Context;
 use super::facts::{DaemonFacts, Facts, TrustFacts, Warnings};
 use super::poll::Answers;
 use super::rolling::upgrade;
-use super::status::{Warning, WarningKind, status, status_and_warnings};
+use super::status::status;
 use super::values::{self, ValueState};
 use crate::events::{Events, Notice};
 use crate::files::FilesStatus;
@@ -23,6 +23,8 @@ use crate::k8s::time::whole_seconds;
 
 /// The most warnings in the status about invalid items of an application's `files`.
 const MAX_NAMED_FILES: usize = 16;
+/// How the API server refuses an apply with a member that the CRD lacks. The response has no other sign of that.
+const UNDECLARED_FIELD: &str = "field not declared in schema";
 
 /// Writes the status if it differs from the stored one, and then publishes the events.
 ///
@@ -56,36 +58,60 @@ pub(super) async fn write_status(
         values: value_state(node, &live, answers, cached.now),
         ..cached
     };
-    let (status, warnings) = status_and_warnings(&facts);
+    let status = status(&facts);
     // Only the cache was behind: the live status is already the right one.
     if live.status.as_ref() == Some(&status) {
         return Ok(());
     }
 
-    context.writer.apply_status(node, &status).await?;
-    publish_news(&context.writer.events, node, &facts, &warnings).await;
+    apply_status(context, node, &status).await?;
+    publish_news(&context.writer.events, node, &facts, &status).await;
     Ok(())
 }
 
+/// Writes `status`, without its kinds if the CRD is that of 0.12, as during a rollback. Otherwise the status would stop
+/// changing just when the mesh is in trouble.
+async fn apply_status(context: &Context, node: &OverlayNode, status: &OverlayNodeStatus) -> Result<(), kube::Error> {
+    match context.writer.apply_status(node, status).await {
+        Err(kube::Error::Api(refusal)) if refusal.message.contains(UNDECLARED_FIELD) => {
+            let mut status = status.clone();
+            status.remove_kinds();
+            context.writer.apply_status(node, &status).await
+        }
+        other => other,
+    }
+}
+
+/// The reason of the event and the message of each warning that gets an event whenever its message is new.
+fn warning_events(status: &OverlayNodeStatus) -> Vec<(&'static str, String)> {
+    let mut events = Vec::new();
+    for warning in &status.warning_details {
+        let reason = if warning.kind == WarningKind::NewCopyNeeded { "NewCopyNeeded" } else { "DoubtfulSpec" };
+        events.push((reason, warning.to_string()));
+    }
+    for finding in &status.findings {
+        let reason = match finding.kind {
+            FindingKind::ZoneWeakness => "DoubtfulSpec",
+            FindingKind::ZoneProtectionEnded | FindingKind::DoubtfulEntries => finding.kind.as_str(),
+            // A trouble of links or values gets one event, even if its message changes.
+            _ => continue,
+        };
+        events.push((reason, finding.to_string()));
+    }
+    events
+}
+
 /// Publishes new warnings, new troubles of links and values, news about files, and a change of the condition `Ready`.
-async fn publish_news(events: &Events, node: &OverlayNode, facts: &Facts<'_>, warnings: &[Warning]) {
+async fn publish_news(events: &Events, node: &OverlayNode, facts: &Facts<'_>, status: &OverlayNodeStatus) {
     let object = node.object_ref(&());
     for finding in facts.link_troubles().into_values() {
         if facts.previous.is_none_or(|previous| previous.finding(finding.kind).is_none()) {
             events.publish(&object, notice(EventType::Warning, finding.kind.as_str(), &finding.to_string())).await;
         }
     }
-    for Warning { kind, message } in warnings {
-        let reason = match kind {
-            WarningKind::Spec => "DoubtfulSpec",
-            WarningKind::NewCopyNeeded => "NewCopyNeeded",
-            WarningKind::ZoneProtectionEnded => "ZoneProtectionEnded",
-            WarningKind::DoubtfulEntries => "DoubtfulEntries",
-            // A trouble gets one event above, even if its message changes.
-            WarningKind::Links => continue,
-        };
-        if facts.previous.is_none_or(|previous| !previous.warnings.contains(message)) {
-            events.publish(&object, notice(EventType::Warning, reason, message)).await;
+    for (reason, message) in warning_events(status) {
+        if facts.previous.is_none_or(|previous| !previous.warnings.contains(&message)) {
+            events.publish(&object, notice(EventType::Warning, reason, &message)).await;
         }
     }
     for trouble in new_troubles(facts) {
@@ -105,11 +131,11 @@ fn notice<'a>(type_: EventType, reason: &'a str, note: &'a str) -> Notice<'a> {
     Notice { type_, action: "Reconcile", reason, note }
 }
 
-/// Collects the messages for `status.warnings`.
+/// Collects the warnings about the spec and the pods.
 ///
 /// `stored` is the spec as the user wrote it, including the invalid items of `files` that the other steps don't see.
 /// `about_pods` are the warnings that follow from the daemons' pods.
-pub(super) fn warnings(stored: &OverlayNode, about_pods: Vec<String>) -> Warnings {
+pub(super) fn warnings(stored: &OverlayNode, about_pods: Vec<Warning>) -> Warnings {
     let mut general = build::warnings(stored);
     general.extend(about_pods);
     let invalid_files = build::invalid_files(stored).take(MAX_NAMED_FILES).map(|file| file.warning()).collect();
@@ -117,7 +143,7 @@ pub(super) fn warnings(stored: &OverlayNode, about_pods: Vec<String>) -> Warning
 }
 
 /// Asks for new copies of the clients' Secrets, by the keys that `status.trust` is going to name.
-pub(super) fn rotation_warnings(node: &OverlayNode, facts: &TrustFacts) -> Vec<String> {
+pub(super) fn rotation_warnings(node: &OverlayNode, facts: &TrustFacts) -> Vec<Warning> {
     let written = facts.distributed.as_ref().map(|distributed| &distributed.trust);
     let trust = written.or_else(|| node.status.as_ref()?.trust.as_ref());
     match (CopiedSecrets::of(node), trust) {

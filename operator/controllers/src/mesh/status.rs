@@ -4,58 +4,16 @@
 //! example, after an invalid edit `configHash` still names the configuration that the daemons run. The same facts always
 //! give the same status, so a mesh that stays as it is causes no writes.
 
-use overlay_api::resource::{Finding, FindingKind, OverlayNodeStatus, Versions};
+use overlay_api::resource::{Finding, FindingKind, OverlayNodeStatus, Versions, Warning};
 
-use super::facts::{Built, DaemonFacts, Facts, SpecState, TrustFacts};
+use super::facts::{Built, DaemonFacts, Facts, SpecState, TrustFacts, Warnings};
 use super::trust::distributed::Distributed;
 use super::{conditions, degradation, zones};
-use crate::k8s::foreign_text::{clean, clean_messages};
-
-/// An item of `status.warnings`.
-pub(super) struct Warning {
-    pub kind: WarningKind,
-    pub message: String,
-}
-
-/// The subject of a [`Warning`], which decides about its event.
-#[derive(Clone, Copy)]
-pub(super) enum WarningKind {
-    /// The spec, or what it leads to in this cluster.
-    Spec,
-    /// A client's Secret must be copied again.
-    NewCopyNeeded,
-    /// A [trouble between daemons](super::links::LinkTrouble).
-    Links,
-    ZoneProtectionEnded,
-    DoubtfulEntries,
-}
-
-impl WarningKind {
-    /// None for a finding that a condition reports instead.
-    fn of_finding(kind: FindingKind) -> Option<Self> {
-        match kind {
-            FindingKind::LinksMissing | FindingKind::DaemonsLagging | FindingKind::GossipThrottled => Some(Self::Links),
-            FindingKind::ZoneWeakness => Some(Self::Spec),
-            FindingKind::ZoneProtectionEnded => Some(Self::ZoneProtectionEnded),
-            FindingKind::DoubtfulEntries => Some(Self::DoubtfulEntries),
-            _ => None,
-        }
-    }
-
-    fn of<T: AsRef<str>>(self, messages: impl IntoIterator<Item = T>) -> impl Iterator<Item = Warning> {
-        messages.into_iter().map(move |message| Warning { kind: self, message: clean(message.as_ref()) })
-    }
-}
+use crate::k8s::foreign_text::clean_messages;
 
 /// The status that results from `facts`.
 #[must_use]
 pub(super) fn status(facts: &Facts<'_>) -> OverlayNodeStatus {
-    let (status, _) = status_and_warnings(facts);
-    status
-}
-
-/// The status that results from `facts`, and its warnings with their kinds.
-pub(super) fn status_and_warnings(facts: &Facts<'_>) -> (OverlayNodeStatus, Vec<Warning>) {
     let mut status = facts.previous.cloned().unwrap_or_default();
     status.observed_generation = facts.generation;
     status.versions = Some(Versions::current());
@@ -74,28 +32,23 @@ pub(super) fn status_and_warnings(facts: &Facts<'_>) -> (OverlayNodeStatus, Vec<
     status.findings.extend(zone_finding);
     status.findings.extend(facts.files.status.doubtful_entries.clone());
     status.findings.extend(facts.value_findings());
-    let warnings = warnings(facts, &status.findings);
-    status.warnings = warnings.iter().map(|warning| warning.message.clone()).collect();
+    set_warnings(&mut status, facts);
     // Messages quote pods and specs, whose text may have characters that YAML forbids or a terminal obeys.
     clean_messages(&mut status);
-    (status, warnings)
+    status
 }
 
-/// All warnings, in the order of the status.
-fn warnings(facts: &Facts<'_>, findings: &[Finding]) -> Vec<Warning> {
+/// Sets the warnings, in both forms. Must run after the findings, some of which are warnings too.
+fn set_warnings(status: &mut OverlayNodeStatus, facts: &Facts<'_>) {
+    let Warnings { general, new_copies, invalid_files } = &facts.warnings;
     let about_exports = facts.trust.distributed.iter().flat_map(|distributed| &distributed.exported.warnings);
+    status.warning_details =
+        general.iter().chain(new_copies).chain(invalid_files).chain(about_exports).cloned().collect();
 
-    let mut warnings = Vec::new();
-    warnings.extend(WarningKind::Spec.of(&facts.warnings.general));
-    warnings.extend(WarningKind::NewCopyNeeded.of(&facts.warnings.new_copies));
-    warnings.extend(WarningKind::Spec.of(&facts.warnings.invalid_files));
-    for finding in findings {
-        if let Some(kind) = WarningKind::of_finding(finding.kind) {
-            warnings.extend(kind.of([finding.to_string()]));
-        }
-    }
-    warnings.extend(WarningKind::Spec.of(about_exports));
-    warnings
+    // A condition reports the other findings.
+    let is_warning = |finding: &&Finding| finding.kind != FindingKind::Partitioned && !finding.kind.is_about_values();
+    status.warnings = status.warning_details.iter().map(Warning::to_string).collect();
+    status.warnings.extend(status.findings.iter().filter(is_warning).map(Finding::to_string));
 }
 
 /// The state in one word. All daemons of a partitioned mesh are ready, so the reason of `Ready` alone would hide that.

@@ -5,12 +5,11 @@
 
 use overlay_api::build::{self, names};
 use overlay_api::resource::{
-    ConfigMapState, ConfigMapStatus, FileState, FileStatus, RolloutState, SKIP_ROLLOUT, ways_on,
+    ConfigMapState, ConfigMapStatus, FileState, FileStatus, MessageKind, RolloutState, SKIP_ROLLOUT, Warning, ways_on,
 };
 
 use super::facts::Workloads;
 use super::report::Report;
-use super::status_warning::StatusWarning;
 
 const ALLOW_DNS: &str = "let the operator's pods reach the cluster's DNS on port 53, over UDP and TCP";
 
@@ -37,15 +36,15 @@ pub(super) fn files(workloads: &Workloads, report: &mut Report) {
 fn judge_file(mesh: &str, file: &FileStatus, source: Option<&ConfigMapStatus>, report: &mut Report) {
     // These say that a change may not reach a program, for example because its pod reads the ConfigMap into
     // environment variables. They do not affect `file.state`.
-    for warning in &file.warnings {
-        let StatusWarning { problem, remedy } = StatusWarning::parse(warning);
-        report.warning(format!("{mesh}: {}: {problem}", file.key), remedy.unwrap_or("restart its pods after a change"));
+    for Warning { problem, remedy, .. } in &file.warning_details {
+        let remedy = remedy.as_deref().unwrap_or("restart its pods after a change");
+        report.warning(format!("{mesh}: {}: {problem}", file.key), remedy);
     }
     let summary = format!("{mesh}: {}", file.summary());
     // While a rollout observes its canaries, a pending key is normal.
     let is_observed = source.and_then(ConfigMapStatus::trial_state) == Some(RolloutState::Observing);
     match file.state {
-        FileState::Pending if is_failed_lookup(file.message.as_deref()) && !has_lasting_failure(file) => {
+        FileState::Pending if file.message_kind == Some(MessageKind::LookupFailed) && !has_lasting_failure(file) => {
             report.warning(summary, ALLOW_DNS)
         }
         FileState::Pending if is_observed && !has_lasting_failure(file) => report.ok(summary),
@@ -71,7 +70,7 @@ fn judge_config_map(mesh: &str, config_map: &ConfigMapStatus, report: &mut Repor
     let problem = format!("{mesh}: {}", config_map.problem());
     match (config_map.trial_state(), config_map.state) {
         (Some(RolloutState::RolledBack), _) => report.error(problem, ways_on()),
-        (_, ConfigMapState::Pending) if is_failed_lookup(config_map.message.as_deref()) => {
+        (_, ConfigMapState::Pending) if config_map.message_kind == Some(MessageKind::LookupFailed) => {
             report.warning(problem, ALLOW_DNS)
         }
         (Some(RolloutState::Waiting), _) => {
@@ -99,10 +98,6 @@ fn judge_config_map(mesh: &str, config_map: &ConfigMapStatus, report: &mut Repor
             report.error(problem, "mend what the message names; the operator tries again")
         }
     }
-}
-
-fn is_failed_lookup(message: Option<&str>) -> bool {
-    message.is_some_and(|message| message.contains(FileStatus::LOOKUP_FAILED))
 }
 
 /// Whether a pending key is unlikely to recover.

@@ -7,12 +7,11 @@ use k8s_openapi::jiff::Timestamp;
 use overlay_api::build::{memory_advice, names, too_little_memory};
 use overlay_api::daemon_admin::values::{self, Trouble, ValueReport};
 use overlay_api::reason::Reason;
-use overlay_api::resource::{Finding, OverlayNode, OverlayNodeStatus, equal_quantities};
+use overlay_api::resource::{Finding, OverlayNode, OverlayNodeStatus, Warning, WarningKind, equal_quantities};
 
 use super::conditions::{FREE_STUCK_PODS, conditions, findings};
 use super::facts::{Facts, PodFacts, Workloads};
 use super::report::{Report, short_list};
-use super::status_warning::{StatusWarning, warns_of_memory};
 
 /// Checks every mesh, and reports the daemons that belong to none.
 pub(super) fn meshes(facts: &Facts, workloads: &Workloads, report: &mut Report) {
@@ -76,10 +75,8 @@ fn mesh(facts: &Facts, node: &OverlayNode, daemons: Option<&Vec<PodFacts>>, repo
 
     conditions(node, status, facts.now, report);
     findings(node, status, report);
-    let of_findings: Vec<String> = status.findings.iter().map(Finding::to_string).collect();
-    for warning in status.warnings.iter().filter(|warning| !of_findings.contains(warning)) {
-        let StatusWarning { problem, remedy } = StatusWarning::parse(warning);
-        report.warning(format!("{id}: {problem}"), remedy.unwrap_or("change the spec"));
+    for Warning { problem, remedy, .. } in &status.warning_details {
+        report.warning(format!("{id}: {problem}"), remedy.as_deref().unwrap_or("change the spec"));
     }
 
     let pods: Vec<&PodFacts> = daemons.into_iter().flatten().filter(|pod| pod.belongs_to(node)).collect();
@@ -169,9 +166,8 @@ fn memory(node: &OverlayNode, status: &OverlayNodeStatus, pods: &[&PodFacts], re
     };
     let killed: Vec<_> = pods.iter().filter(|pod| pod.was_out_of_memory).map(|pod| pod.id()).collect();
     // The operator names such a pod too, unless the limit is that of the whole pod.
-    let is_in_status =
-        |pod: &&PodFacts| pod.memory_limit.as_ref().is_some_and(|limit| warns_of_memory(status, &pod.name, limit));
-    if pods.iter().any(is_in_status) {
+    let is_in_status = status.warning_details.iter().any(|warning| warning.kind == WarningKind::LowMemoryLimit);
+    if is_in_status && pods.iter().any(|pod| too_low(pod).is_some()) {
         return;
     }
     // A limit that is too low also explains any killed daemons, so only one of the two is reported.

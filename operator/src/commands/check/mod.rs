@@ -12,7 +12,6 @@
 //! | `installation` | checks the cluster, the CRD, the operator and its keys |
 //! | `credentials`, `versions`, `meshes`, `conditions` | check the meshes |
 //! | `sidecars`, `autoscalers`, `files` | check the applications |
-//! | `status_warning` | parses the warnings in the status of a mesh |
 //! | `report` | collects and prints the findings |
 //!
 //! A *finding* is one result in the report: ok, skipped, a warning or an error.
@@ -31,7 +30,6 @@ mod conditions;
 mod sidecars;
 mod autoscalers;
 mod files;
-mod status_warning;
 mod report;
 
 use std::process::ExitCode;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hyper::Request;
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use kube::{Client, Resource};
-use overlay_api::k8s::client_error::{PROXY_HINT, describe};
+use overlay_api::k8s::client_error::{PROXY_HINT, WEB_PAGE, describe};
 use overlay_api::k8s::paging::Pages;
 use overlay_api::k8s::read;
 use serde::de::DeserializeOwned;
@@ -62,7 +62,7 @@ pub(super) async fn object<K: Resource + Clone + DeserializeOwned + Debug>(api: 
 pub(super) async fn server_version(client: &Client) -> Known<String> {
     let answer = send(async { Ok(client.apiserver_version().await) }).await?;
     match answer {
-        Err(kube::Error::Api(status)) if status.message.ends_with(PROXY_HINT) => Err(Unknown::Failed(status.message)),
+        Err(kube::Error::Api(status)) if status.reason == WEB_PAGE => Err(Unknown::Failed(status.message)),
         Ok(info) if info.git_version.is_empty() => Err(read::empty_response().into()),
         other => Ok(other?.git_version),
     }

@@ -54,7 +54,8 @@ pub(super) fn warnings(pod: &Value, files: &ApplicationFiles, rollouts: &[TopicF
         let safeguards = Safeguards { has_rollout: rollouts.contains(&entry.key), can_refuse: entry.notify };
         let takeover = files.takeovers.iter().find(|takeover| takeover.entry == index);
         let VolumeUse { obstacle, warnings, .. } = VolumeUse::of(pod, index, takeover, safeguards);
-        found.extend(obstacle.into_iter().chain(warnings));
+        found.extend(obstacle);
+        found.extend(warnings.iter().map(ToString::to_string));
         // The admission policy uses the stable copy as soon as it exists, but an injected manifest stays as it is.
         if let Some(takeover) = takeover
             && safeguards.lacks_stable_copy(takeover)
@@ -72,7 +73,7 @@ pub(super) fn warnings(pod: &Value, files: &ApplicationFiles, rollouts: &[TopicF
             "states no runAsUser, so the signal may be denied: set signal.user to the user of its image".to_owned(),
         );
     }
-    found.extend(overridden_isolation(pod));
+    found.extend(overridden_isolation(pod).map(|warning| warning.to_string()));
     found.sort();
     found.dedup();
     // Each text is a sentence without its subject, which is the pod.

@@ -91,7 +91,7 @@ impl Inputs {
                 errors.extend(undecided);
                 continue;
             }
-            let mut warnings = build::warnings(node);
+            let mut warnings: Vec<String> = build::warnings(node).iter().map(ToString::to_string).collect();
             for name in build::config_maps(node).iter().map(|source| &source.name) {
                 match config_maps::find(&loaded.config_maps, namespace, name) {
                     Ok(Some(entries)) => drop(config_maps.insert((namespace.to_owned(), name.clone()), entries)),

@@ -70,7 +70,7 @@ impl Mesh {
 
     fn advice(&self, goals: &[Goal]) -> Vec<String> {
         let has_change = |change| goals.iter().any(|goal| goal.change == change);
-        let mut lines = self.copied.warnings(&self.trust);
+        let mut lines: Vec<String> = self.copied.warnings(&self.trust).iter().map(ToString::to_string).collect();
         if !goals.iter().all(|goal| goal.is_written(&self.trust)) {
             lines = vec![self.copied.request("once its status.trust shows the change, which is still pending")];
         } else if has_change(Change::Revoke) {

@@ -175,7 +175,7 @@ impl Goal<'_> {
             if !statuses.is_empty() {
                 // A mistyped key may be meant for any ConfigMap.
                 let others = build::invalid_files(node).filter(|file| !self.fails_wait(node, file));
-                warnings.extend(others.map(|file| file.warning()));
+                warnings.extend(others.map(|file| file.warning().to_string()));
             }
             for config_map in statuses {
                 let files = node.status.iter().flat_map(|status| &status.files);

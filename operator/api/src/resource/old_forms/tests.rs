@@ -112,3 +112,28 @@ fn only_the_messages_of_earlier_operators_are_read() {
         assert_eq!(status.findings.len(), count, "{operator}");
     }
 }
+
+#[test]
+fn the_kinds_of_version_0_12_are_read_from_its_messages() {
+    let lookup = "step 1 of 2: b3:1 waits: the operator's DNS lookup of the mesh's Services fails";
+    let low_limit = "mesh-1 has a memory limit of 96Mi, so the kernel kills it under load before it rejects publishing";
+    let status = read(json!({
+        "versions": { "operator": "0.12.0", "compatible": "" },
+        "findings": [{ "kind": "DaemonsLagging", "problem": "daemons lag", "remedy": "publish less" }],
+        "warnings": ["daemons lag: publish less", format!("{low_limit}: set at least 160Mi")],
+        "configMaps": [{ "name": "a", "target": "a", "state": "Pending", "message": lookup }],
+        "files": [{
+            "key": "a", "state": "Pending", "pods": 0, "applied": 0, "refused": 0, "message": "no daemon answers",
+            "warnings": ["app reads variables"],
+        }],
+    }));
+    assert_eq!(status.warning_details, [Warning::new(WarningKind::LowMemoryLimit, low_limit, "set at least 160Mi")]);
+    assert_eq!(status.config_maps[0].message_kind, Some(MessageKind::LookupFailed));
+    assert_eq!(status.files[0].message_kind, None);
+    assert_eq!(status.files[0].warning_details, [Warning::without_remedy(WarningKind::Unknown, "app reads variables")]);
+
+    let mut for_old_crd = status;
+    for_old_crd.remove_kinds();
+    let written = json!(for_old_crd).to_string();
+    assert!(!written.contains("warningDetails") && !written.contains("messageKind"), "{written}");
+}

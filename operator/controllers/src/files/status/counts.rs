@@ -53,7 +53,7 @@ pub(super) fn add_up(key: &TopicFilter, mut pods: Vec<CountedPod>, doubt: Option
     pods.sort_by_key(|pod| (pod.is_being_replaced, Reverse(pod.state)));
     let named = if message.is_none() { MAX_NAMED_PODS } else { 0 };
     let behind = pods.into_iter().filter_map(|pod| pod.behind).take(named).collect();
-    // The caller in `file.rs` fills in `content`, `warnings` and `last_change`.
+    // The caller in `file.rs` fills in `content`, the warnings and `last_change`.
     FileStatus {
         key: key.clone(),
         content: None,
@@ -64,8 +64,10 @@ pub(super) fn add_up(key: &TopicFilter, mut pods: Vec<CountedPod>, doubt: Option
         unhealthy,
         unasked,
         message,
+        message_kind: None,
         behind,
         warnings: Vec::new(),
+        warning_details: Vec::new(),
         last_change: None,
     }
 }

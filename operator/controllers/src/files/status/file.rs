@@ -6,7 +6,7 @@
 //! listed. A doubt keeps the key pending, and becomes its message.
 
 use k8s_openapi::jiff::Timestamp;
-use overlay_api::resource::{FileChange, FileFailure, FileState, FileStatus};
+use overlay_api::resource::{FileChange, FileFailure, FileState, FileStatus, Warning};
 use overlay_client::TopicFilter;
 
 use super::counts::add_up;
@@ -100,7 +100,8 @@ pub(super) fn file_status(
     if !plan.config_maps.iter().any(|config_map| config_map.destination.covers(key)) {
         shorten_hashes(&mut status);
     }
-    status.warnings = warnings(plan, key, observed);
+    status.warning_details = warnings(plan, key, observed);
+    status.warnings = status.warning_details.iter().map(Warning::to_string).collect();
     status
 }
 

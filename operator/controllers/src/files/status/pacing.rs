@@ -171,7 +171,9 @@ mod tests {
             last_change: Some(change),
             message: None,
             behind: Vec::new(),
+            message_kind: None,
             warnings: Vec::new(),
+            warning_details: Vec::new(),
         };
         FilesStatus { files: vec![file], ..FilesStatus::default() }
     }

@@ -4,7 +4,8 @@
 
 use k8s_openapi::jiff::Timestamp;
 use overlay_api::resource::{
-    ConfigMapState, ConfigMapStatus, FileState, FileStatus, Finding, FindingKind, OverlayNodeStatus, RolloutStatus,
+    ConfigMapState, ConfigMapStatus, FileState, FileStatus, Finding, FindingKind, MessageKind, OverlayNodeStatus,
+    RolloutState, RolloutStatus,
 };
 use overlay_client::TopicFilter;
 
@@ -14,6 +15,10 @@ use super::key_value::NO_ANSWER;
 use super::rollout::with_rollout;
 use crate::files::observed::Observed;
 use crate::files::plan::{Plan, PlannedConfigMap};
+
+/// The message of a ConfigMap or key while the operator cannot resolve the names of the mesh. `check` of version 0.12
+/// looks for these words.
+const LOOKUP_FAILED: &str = "the operator's DNS lookup of the mesh's Services fails";
 
 /// The part of an OverlayNode's status that is about ConfigMaps and files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,17 +52,28 @@ impl FilesStatus {
         let doubtful_entries = entries::finding(plan, observed, previous.doubtful_entries.as_ref());
         let mut status = Self { config_maps: config_maps.collect(), files: files.collect(), doubtful_entries };
         if observed.has_lookup_failed {
-            status.name_failed_lookup();
+            status.name_failed_lookup(observed);
         }
         status
     }
 
-    /// Replaces each message that blames the daemons, none of which the operator could ask.
-    fn name_failed_lookup(&mut self) {
-        let of_config_maps = self.config_maps.iter_mut().map(|config_map| &mut config_map.message);
-        let of_files = self.files.iter_mut().map(|file| &mut file.message);
-        for message in of_config_maps.chain(of_files).flatten() {
-            *message = message.replace(NO_ANSWER, FileStatus::LOOKUP_FAILED);
+    /// Gives the failed lookup as the reason of each ConfigMap and key that waits for the mesh.
+    fn name_failed_lookup(&mut self, observed: &Observed) {
+        for config_map in &mut self.config_maps {
+            // A rollout observes its canaries only while their reports arrive.
+            let is_observing = config_map.trial_state() == Some(RolloutState::Observing);
+            if config_map.state == ConfigMapState::Pending && !is_observing {
+                config_map.message = Some(LOOKUP_FAILED.to_owned());
+                config_map.message_kind = Some(MessageKind::LookupFailed);
+            }
+        }
+        for file in &mut self.files {
+            let is_in_doubt = observed.keys.get(&file.key).is_none_or(|surveyed| surveyed.doubt.is_some());
+            // Without a message, the status names pods that have failed, which is certain despite the doubt.
+            if is_in_doubt && file.state == FileState::Pending && file.message.is_some() {
+                file.message = Some(LOOKUP_FAILED.to_owned());
+                file.message_kind = Some(MessageKind::LookupFailed);
+            }
         }
     }
 
@@ -146,6 +162,7 @@ fn config_map_status(config_map: &PlannedConfigMap, observed: &Observed) -> Conf
         // instead, and `with_rollout` replaces it.
         resource_version: source.written.map(|written| written.stamp),
         message,
+        message_kind: None,
         rollout: None,
     }
 }

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use overlay_api::resource::{Warning, WarningKind};
 use overlay_client::TopicFilter;
 
 use crate::files::observed::Observed;
@@ -15,12 +16,12 @@ use crate::problem::quote;
 
 const MAX_WARNINGS: usize = 5;
 /// The rest of a sentence that begins with a workload's name.
-const SINGLE_REPLICA: &str = "has one replica, which is its own canary, so a harmful change reaches all of it: run two";
+const SINGLE_REPLICA: &str = "has one replica, which is its own canary, so a harmful change reaches all of it";
 
 /// Returns at most [`MAX_WARNINGS`] warnings.
-pub(super) fn warnings(plan: &Plan, key: &TopicFilter, observed: &Observed) -> Vec<String> {
+pub(super) fn warnings(plan: &Plan, key: &TopicFilter, observed: &Observed) -> Vec<Warning> {
     // Maps each warning to the first workload that has it. A pod without a controller stands for itself.
-    let mut owners: BTreeMap<&str, &str> = BTreeMap::new();
+    let mut owners: BTreeMap<&Warning, &str> = BTreeMap::new();
     for (name, pod) in observed.pods.values().flatten().filter(|(_, pod)| !pod.has_failed) {
         let owner = if pod.revision.workload.is_empty() { name } else { &pod.revision.workload };
         for warning in pod.uses.get(key).iter().flat_map(|volume| &volume.warnings) {
@@ -30,13 +31,20 @@ pub(super) fn warnings(plan: &Plan, key: &TopicFilter, observed: &Observed) -> V
     let mut warnings = Vec::new();
     // A failure to write the template list does not stop the rollout, so it is a warning.
     if let Some(failure) = observed.rollouts.get(key).and_then(|rollout| rollout.list_failure.as_ref()) {
-        warnings.push(format!("pods of new templates may start with the stable version, since {failure}"));
+        let problem = format!("pods of new templates may start with the stable version, since {failure}");
+        warnings.push(Warning::without_remedy(WarningKind::MissedChanges, problem));
     }
-    warnings.extend(owners.iter().map(|(warning, owner)| format!("{owner} {warning}")));
-    if plan.has_rollout(key) {
-        warnings.extend(single_replica(key, observed).map(|workload| format!("{workload} {SINGLE_REPLICA}")));
+    for (warning, owner) in owners {
+        warnings.push(Warning { problem: format!("{owner} {}", warning.problem), ..warning.clone() });
     }
-    warnings.iter().take(MAX_WARNINGS).map(|warning| quote(warning)).collect()
+    if plan.has_rollout(key)
+        && let Some(workload) = single_replica(key, observed)
+    {
+        warnings.push(Warning::new(WarningKind::WeakSafeguards, format!("{workload} {SINGLE_REPLICA}"), "run two"));
+    }
+    // A problem may quote a pod or the API server.
+    let bounded = |warning: Warning| Warning { problem: quote(&warning.problem), ..warning };
+    warnings.into_iter().take(MAX_WARNINGS).map(bounded).collect()
 }
 
 /// The name of a Deployment or StatefulSet that has only one pod with this key. That pod has to be the canary, so

@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use overlay_api::resource::Warning;
+
 use super::gate::Wait;
 use super::survey::Member;
 
@@ -26,7 +28,7 @@ pub(crate) struct Notes {
     pub value_loss: Option<String>,
     /// Why the PodDisruptionBudget allows no eviction, for `status.warnings`. The operator blocks evictions while a
     /// node drain could lose data. There is no message while pods are being replaced.
-    pub eviction_warning: Option<String>,
+    pub eviction_warning: Option<Warning>,
     /// The delay after which to reconcile again. None if scaling and restarting need no further check.
     pub next: Option<Duration>,
 }

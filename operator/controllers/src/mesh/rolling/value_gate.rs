@@ -62,7 +62,7 @@ impl Risk {
         }
     }
 
-    fn remedy(&self) -> String {
+    pub(super) fn remedy(&self) -> String {
         match self {
             Self::NoOtherDaemon { .. } => {
                 "raise spec.replicas, declare their source in spec.values.sources, or delete them".to_owned()

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use overlay_api::resource::TrustStatus;
+use overlay_api::resource::{TrustStatus, Warning};
 
 use crate::problem::Problem;
 
@@ -41,7 +41,7 @@ pub(crate) struct Exported {
     /// keeps this list, so that the operator can delete a Secret after its application is removed from the spec.
     pub secrets: BTreeSet<String>,
     /// A message for each Secret that could not be written or deleted.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Warning>,
     /// Why a Secret that sidecars use could not be renewed. Unlike a Secret that was never created, this is more than a
     /// warning, because running sidecars may depend on credentials that will expire.
     pub renewal_failure: Option<String>,

@@ -14,7 +14,7 @@ use kube::{Resource, ResourceExt};
 use overlay_api::build::{self, SidecarUser, labels, names};
 use overlay_api::k8s::client_error::describe;
 use overlay_api::key_secrets::InstallationKeys;
-use overlay_api::resource::OverlayNode;
+use overlay_api::resource::{OverlayNode, Warning, WarningKind};
 use overlay_api::trust::TrustError;
 use overlay_protocol::identity::NameError;
 use serde_json::json;
@@ -59,11 +59,11 @@ enum Checked {
 /// Why a Secret cannot be written. In the warning, the text follows "Secret NAMESPACE/NAME: ".
 #[derive(Debug, thiserror::Error)]
 enum ExportError {
-    #[error("the operator does not manage this namespace: add it to the chart's value namespaces")]
+    #[error("the operator does not manage this namespace")]
     UnmanagedNamespace,
-    #[error("{0} is too long for the label of a pod: give the OverlayNode a shorter name")]
+    #[error("{0} is too long for the label of a pod")]
     LabelTooLong(String),
-    #[error("it belongs to something else: rename that")]
+    #[error("it belongs to something else")]
     NameConflict,
     #[error("{}", describe(.0))]
     Request(#[from] kube::Error),
@@ -77,8 +77,19 @@ enum ExportError {
     Manifest(Problem),
 }
 
-/// The advice at the end of a warning about a failed request. `overlay-operator check` shows the text after a warning's
-/// last colon as its remedy. Without this advice, that would be the end of the API server's error.
+impl ExportError {
+    /// None if the error is another module's, whose message has its own advice.
+    fn remedy(&self) -> Option<&'static str> {
+        match self {
+            Self::UnmanagedNamespace => Some("add it to the chart's value namespaces"),
+            Self::LabelTooLong(_) => Some("give the OverlayNode a shorter name"),
+            Self::NameConflict => Some("rename that"),
+            Self::Request(_) | Self::Unseen(_) => Some(FAILED_REQUEST_REMEDY),
+            Self::Identity(_) | Self::Signing(_) | Self::Manifest(_) => None,
+        }
+    }
+}
+
 const FAILED_REQUEST_REMEDY: &str = "if this lasts, check the operator's permissions and the quotas of that namespace";
 
 /// Brings the Secrets in other namespaces up to date. Returns the new `status.exportedSecrets`, and the warnings.
@@ -109,16 +120,17 @@ pub(crate) async fn export(
             }
             Err(error) => {
                 let failure = format!("Secret {id}: {}", quote(&error.to_string()));
-                let warning = format!("spec.sidecar.applications: {failure}");
-                exported.warnings.push(match error {
-                    ExportError::Request(_) | ExportError::Unseen(_) => format!("{warning}: {FAILED_REQUEST_REMEDY}"),
-                    _ => warning,
-                });
+                let problem = format!("spec.sidecar.applications: {failure}");
+                let remedy = error.remedy().map(str::to_owned);
+                exported.warnings.push(Warning { kind: WarningKind::ExportFailed, problem, remedy });
                 // Sidecars may be using an existing Secret, whose credentials will expire. So this failure also makes
                 // `TrustReady` false, and a rotation of the keys waits. A Secret in a namespace that the operator does
                 // not manage gets only the warning.
                 if exported.secrets.contains(&id) && context.reader.scope.contains(user.namespace()) {
-                    exported.renewal_failure = Some(failure);
+                    exported.renewal_failure = Some(match error.remedy() {
+                        Some(remedy) => format!("{failure}: {remedy}"),
+                        None => failure,
+                    });
                 }
             }
         }
@@ -135,7 +147,8 @@ pub(crate) async fn export(
             }
             Err(error) => {
                 let cause = quote(&describe(&error));
-                exported.warnings.push(format!("cannot delete Secret {id}: {cause}: {FAILED_REQUEST_REMEDY}"));
+                let problem = format!("cannot delete Secret {id}: {cause}");
+                exported.warnings.push(Warning::new(WarningKind::ExportFailed, problem, FAILED_REQUEST_REMEDY));
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use overlay_api::build::{self, names};
-use overlay_api::resource::OverlayNode;
+use overlay_api::resource::{OverlayNode, Warning, WarningKind};
 use overlay_api::short_list::short_list;
 use overlay_protocol::identity::SpiffeId;
 
@@ -11,7 +11,7 @@ use overlay_protocol::identity::SpiffeId;
 const MAX_NAMES: usize = 8;
 
 /// The warning for `status.warnings`. `admitted` are the identities in the daemons' stored configuration.
-pub(crate) fn warning(node: &OverlayNode, admitted: &[SpiffeId], trust_domain: &str) -> Option<String> {
+pub(crate) fn warning(node: &OverlayNode, admitted: &[SpiffeId], trust_domain: &str) -> Option<Warning> {
     let listed = build::accepted_clients(node, &names::identity(node, trust_domain).ok()?).ok()?;
     let listed: BTreeSet<_> = listed.iter().filter_map(|id| describe(node, id)).collect();
     let admitted: BTreeSet<_> = admitted.iter().filter_map(|id| describe(node, id)).collect();
@@ -20,10 +20,9 @@ pub(crate) fn warning(node: &OverlayNode, admitted: &[SpiffeId], trust_domain: &
         return None;
     }
     let remedy = if node.spec.paused { "remove spec.paused" } else { "mend what the condition Stalled names" };
-    Some(format!(
-        "the removal of {} is held back, so credentials stay usable until they expire: {remedy}",
-        short_list(&removed, MAX_NAMES)
-    ))
+    let removed = short_list(&removed, MAX_NAMES);
+    let problem = format!("the removal of {removed} is held back, so credentials stay usable until they expire");
+    Some(Warning::new(WarningKind::RemovalHeld, problem, remedy))
 }
 
 /// What the spec calls the client with this identity. None for the operator itself, and for a client's second identity.
@@ -61,7 +60,7 @@ mod tests {
         assert_eq!(warning(&before, &admitted, "another-domain"), None);
 
         let after = node(&json!({ "paused": true, "auth": { "clients": [{ "name": "stays" }, { "name": "new" }] } }));
-        let warning = warning(&after, &admitted, "a").unwrap();
+        let warning = warning(&after, &admitted, "a").unwrap().to_string();
         let removed = "of application billing/a.b, application cart, client vm, the shared sidecar is";
         assert!(warning.contains(removed) && warning.ends_with(": remove spec.paused"), "{warning}");
     }

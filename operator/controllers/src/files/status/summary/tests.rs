@@ -386,3 +386,21 @@ fn only_a_config_map_shows_its_whole_hash() {
         assert_eq!(change.failures.len(), 1);
     }
 }
+
+#[test]
+fn a_failed_lookup_is_named_whatever_the_doubts_say() {
+    let kinds = |observed: &Observed| {
+        let status = first_status(&plan(), observed);
+        [status.config_maps[0].message_kind, status.files[0].message_kind]
+    };
+    let mut observed = with_pods(vec![(healthy(), FollowerState::Applied)]);
+    observed.has_lookup_failed = true;
+    assert_eq!(kinds(&observed), [None, None], "the sessions of the operator still work");
+
+    observed.sources.get_mut(&key()).unwrap().doubt = Some("reworded".to_owned());
+    observed.keys.get_mut(&key()).unwrap().doubt = Some("reworded".to_owned());
+    assert_eq!(kinds(&observed), [Some(MessageKind::LookupFailed); 2]);
+
+    observed.has_lookup_failed = false;
+    assert_eq!(kinds(&observed), [None, None]);
+}

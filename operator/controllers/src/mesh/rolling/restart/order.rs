@@ -15,6 +15,8 @@
 //!
 //! A pod is *down* if its [`Member`] is not running.
 
+use overlay_api::resource::{Warning, WarningKind};
+
 use crate::mesh::rolling::gate::{Gate, Wait};
 use crate::mesh::rolling::loss;
 use crate::mesh::rolling::notes::Notes;
@@ -282,18 +284,19 @@ impl Restart<'_> {
     }
 
     /// The warning about blocked evictions. None if they only stay blocked because of a silent daemon.
-    fn explain_blocked_evictions(&self, risks: &EvictionRisks) -> Option<String> {
+    fn explain_blocked_evictions(&self, risks: &EvictionRisks) -> Option<Warning> {
+        let kind = WarningKind::Evictions;
         if let Some(Member { name, .. }) = self.members.iter().find(|member| member.has_only_copies()) {
-            return Some(format!(
-                "no drain can evict a daemon until another one has copied the objects that only {name} has"
-            ));
+            let problem =
+                format!("no drain can evict a daemon until another one has copied the objects that only {name} has");
+            return Some(Warning::without_remedy(kind, problem));
         }
         if let Some(risk) = &risks.values {
-            return Some(format!("no drain can evict a daemon, because {risk}"));
+            let problem = format!("no drain can evict a daemon, because {}", risk.cause());
+            return Some(Warning::new(kind, problem, risk.remedy()));
         }
-        let warning = "no drain can evict a daemon, because unready daemons may have both copies of an object: \
-                       see why they are unready";
-        risks.unready_keepers.then(|| warning.to_owned())
+        let problem = "no drain can evict a daemon, because unready daemons may have both copies of an object";
+        risks.unready_keepers.then(|| Warning::new(kind, problem, "see why they are unready"))
     }
 
     /// Asks for another check soon while evictions are blocked. A single daemon needs none, since nobody can copy its data.

@@ -181,7 +181,7 @@ fn kubernetes_never_stops_both_keepers_of_an_object_because_they_are_unready() {
 
     let at_rest = Setup::default().next_step(&[overloaded.updated(), overloaded.updated(), healthy.updated()]);
     assert_eq!((at_rest.partition, at_rest.blocks_evictions), (3, true));
-    assert!(at_rest.notes.eviction_warning.unwrap().contains("both copies"));
+    assert!(at_rest.notes.eviction_warning.unwrap().to_string().contains("both copies"));
     assert_eq!(foreign_partition(3, &[overloaded.updated(), healthy.updated(), healthy.updated()]), 0);
     assert_eq!(foreign_partition(3, &[unready().sessions(2).updated(); 3]), 0);
 
@@ -198,7 +198,7 @@ fn evictions_are_blocked_until_no_daemon_can_have_an_only_copy() {
     let of_two = ready().sessions(1).updated();
 
     let settled = blocked.next_step(&[of_three, of_three.only_copies(1), of_three]);
-    assert!(settled.notes.eviction_warning.unwrap().contains("only m-1 has"));
+    assert!(settled.notes.eviction_warning.unwrap().to_string().contains("only m-1 has"));
 
     let in_transition = blocked.next_step(&[of_two, of_two.only_copies(1), terminating().updated()]);
     assert!(in_transition.blocks_evictions);
@@ -241,7 +241,7 @@ fn a_single_daemon_is_protected_while_it_has_values_without_a_source() {
     let updated = Setup::default().next_step(&[holder.updated()]);
     assert_eq!(updated.partition, 1);
     assert!(updated.blocks_evictions);
-    assert!(updated.notes.eviction_warning.unwrap().contains("spec.replicas"));
+    assert!(updated.notes.eviction_warning.unwrap().to_string().contains("spec.replicas"));
 
     let outdated = Setup::at_partition(1).next_step(&[holder]);
     assert_eq!(outdated.replace, NOBODY);

@@ -40,7 +40,7 @@ lint_go() {
 
 # `tests/libraries/run lint` checks all other code in Python.
 lint_python() {
-    local scripts=(deploy/generate tests/tools/links tests/tools/releases/{record,record-cluster,library}) linters
+    local scripts=(deploy/generate tests/tools/{cycles,links} tests/tools/releases/{record,record-cluster,library}) linters
     linters=$(tests/tools/python-environment) || return
     "$linters/ruff" check --quiet --no-cache --config tests/libraries/ruff.toml --ignore E501 \
         tests/processes tests/programs "${scripts[@]}" &&
@@ -68,6 +68,7 @@ check_sources() {
         tests/tools/{*.sh,base-image,python-{environment,image},corpus,kubernetes/{archive,build},releases/build}
     check "Python" lint_python
     need_go && check "Go" lint_go
+    check "cycles of imports" tests/tools/cycles
     check "one crypto provider" one_crypto_provider
     check "the library's dependencies" lean_library
     check "generated files" deploy/generate --check

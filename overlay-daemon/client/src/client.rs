@@ -213,11 +213,11 @@ impl Client {
         self.shared.connector.attempts()
     }
 
-    /// Follows the rejections with which daemons make requests wait. This is for the sidecar, and any version may change it.
+    /// Follows the caps at which daemons make requests wait. This is for the sidecar, and any version may change it.
     #[doc(hidden)]
     #[must_use]
-    pub fn throttling(&self) -> watch::Receiver<Option<crate::Rejection>> {
-        self.shared.connector.throttling()
+    pub fn reached_caps(&self) -> watch::Receiver<Option<crate::ReachedCap>> {
+        self.shared.connector.caps.subscribe()
     }
 
     /// Counts the memory of idle sessions in `counter`. This is for the sidecar, and any version may change it.

@@ -7,8 +7,7 @@ use std::time::Duration;
 use overlay_protocol::codec::FrameError;
 use overlay_protocol::control::parse;
 use overlay_protocol::frame::Frame;
-use overlay_protocol::status::ErrorBody;
-use overlay_protocol::values::UNCONFIRMED;
+use overlay_protocol::status::{ErrorBody, ErrorReason};
 use overlay_transport::{TlsAlert, is_closed};
 
 /// Why a session, or a request in it, failed.
@@ -74,7 +73,13 @@ pub enum PublishError {
     Closed,
 }
 
+/// The daemon can't add this to its message, which sidecars of 0.12 compare as a whole.
+const SUBJECT_ADVICE: &str = ": it must be for the program that connects to the daemon. For an injected sidecar, pass \
+                              --sidecar to 'overlay-operator token create'. For any other, pass --principal with the \
+                              SPIFFE ID of its certificate, or neither if it uses --socket";
+
 /// An error answer of the daemon.
+// Programs can construct it, so it can't get another field. Code that needs the `ErrorReason` reads the frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
     /// The status code, 400 to 599.
@@ -98,16 +103,13 @@ impl Rejection {
     pub fn from_frame(frame: &Frame) -> Self {
         let body: Option<ErrorBody> = parse(&frame.payload);
         let wait = body.as_ref().and_then(|body| body.retry_after_ms).map_or(Self::DEFAULT_WAIT, Duration::from_millis);
-        let (name, message) = body.map_or_else(Default::default, |body| (body.code, body.message));
+        let is_for_other_subject = body.as_ref().is_some_and(|body| body.reason() == ErrorReason::OtherSubject);
+        let (name, mut message) = body.map_or_else(Default::default, |body| (body.code, body.message));
+        if is_for_other_subject {
+            message.push_str(SUBJECT_ADVICE);
+        }
         let retry_after = matches!(frame.code, 429 | 503).then(|| wait.min(Self::MAX_WAIT));
         Self { code: frame.code, name: printable(&name), message: printable(&message), retry_after }
-    }
-
-    /// Whether the daemon has stored a write that no peer has confirmed in time. The write may still take effect.
-    ///
-    /// Only its text tells this rejection from other 503s. No other code in the client looks at a message.
-    pub(crate) fn is_unconfirmed_write(&self) -> bool {
-        self.message == UNCONFIRMED.message
     }
 }
 

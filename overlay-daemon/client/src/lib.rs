@@ -73,6 +73,7 @@ pub use cache::{Cache, CacheBuilder, CacheStats};
 pub use cache_registry::NotInMemory;
 pub use client::{Client, EnvError, Receipt, Reservation};
 pub use connection::attempts::{Attempts, FailedAttempt};
+pub use connection::caps::ReachedCap;
 pub use connection::endpoint::{ConnectError, Endpoint, MeshEndpoint};
 pub use connection::session::{AnySession, ByteStream, SESSION_BYTES, Session, StreamId};
 pub use connection::tunnel::TUNNEL_PROTOCOL;

@@ -12,8 +12,9 @@ use overlay_protocol::identity::{Incarnation, MAX_SPIFFE_ID_BYTES, MAX_TOPIC_BYT
 use overlay_protocol::limits::MAX_LANE_BYTES;
 use overlay_protocol::message::{Envelope, MAX_HEADERS_BYTES, MessageId, Origin, PublisherId, PublisherNonce};
 use overlay_protocol::record::{Publish, Record, VERSION};
+use overlay_protocol::rejection::Rejection;
 use overlay_protocol::session::{MAX_PING_BYTES, MAX_STREAMS};
-use overlay_protocol::status::{Rejection, Status};
+use overlay_protocol::status::Status;
 
 const PROTOCOL: &str = include_str!("../../docs/client-protocol.md");
 

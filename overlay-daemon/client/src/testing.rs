@@ -14,7 +14,7 @@ use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_protocol::identity::{Incarnation, TenantId};
 use overlay_protocol::message::{Digest, Envelope, MessageId, Origin, PublisherId};
 use overlay_protocol::record::{Record, VERSION};
-use overlay_protocol::status::Rejection;
+use overlay_protocol::rejection::Rejection;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use super::connection::session::{ByteStream, Session};

@@ -4,7 +4,7 @@
 //! `daemon/peers/placement.rs` decides when the own node is excluded, and `gossip/ledger/zones.rs` when the own zone is.
 
 use overlay_protocol::control::DaemonHello;
-use overlay_protocol::status::Rejection;
+use overlay_protocol::rejection::Rejection;
 
 const NO_OTHER_NODE: Rejection = Rejection::unavailable(
     "no peer on another node is connected that could keep the second copy: start the missing peers, or remove them. \

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use crate::message::{Envelope, MAX_HEADERS_BYTES};
-use crate::status::{Rejection, Status};
+use crate::rejection::Rejection;
+use crate::status::Status;
 
 /// The header with the name. Anyone can send it: it counts only together with [`NAMED`].
 pub const HEADER: &str = "overlay-application";

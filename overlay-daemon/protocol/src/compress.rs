@@ -9,7 +9,8 @@ use zstd_safe::DCtx;
 use crate::control::MAX_CONTROL_BYTES;
 use crate::frame::{AppProto, Flags, Frame};
 use crate::record::{MAX_PUBLISH_BYTES, MAX_RECORD_BYTES};
-use crate::status::{Rejection, Status};
+use crate::rejection::Rejection;
+use crate::status::Status;
 
 /// The size of an inflated payload as a multiple of the compressed one, at most (OAP/1).
 pub const MAX_RATIO: u8 = 10;

@@ -11,7 +11,8 @@ use crate::limits::{MAX_NAME_BYTES, MAX_NODE_BYTES, MAX_ZONE_BYTES};
 use crate::message::{MessageId, PublisherNonce};
 use crate::object::ObjectName;
 use crate::record::{MIN_CLIENT_VERSION, MIN_DAEMON_VERSION};
-use crate::status::{Rejection, Status};
+use crate::rejection::Rejection;
+use crate::status::Status;
 use crate::transport::Transport;
 
 /// Bytes of a JSON payload, at most. Longer ones are rejected without parsing.

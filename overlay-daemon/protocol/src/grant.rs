@@ -10,7 +10,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::{SpiffeId, TenantId, TopicFilter};
-use crate::status::{Refusal, Rejection, Status};
+use crate::rejection::{Refusal, Rejection};
+use crate::status::{ErrorReason, Status};
 pub use versions::{TOKEN_VERSION, VersionedClaims};
 
 /// The `sub` claim of tokens for clients on the Unix socket. Rejected on every other transport.
@@ -26,9 +27,9 @@ pub const REPORT_PREFIX: &str = ".overlay/reports/";
 /// such as `*`, does not allow them.
 pub const TARGET_PREFIX: &str = ".overlay/targets/";
 
-/// The answer to a token whose `sub` does not cover its sender. Its status has other causes too, so sidecars recognise it
-/// by its text, which must not change.
-pub const OTHER_SUBJECT: Rejection = Rejection::new(Status::Unauthorized, "the token is for another subject");
+/// The answer to a token whose `sub` does not cover its sender. Sidecars of 0.12 compare its text.
+pub const OTHER_SUBJECT: Rejection =
+    Rejection::new(Status::Unauthorized, "the token is for another subject").because(ErrorReason::OtherSubject);
 
 /// Whether a key or a prefix is under [`TARGET_PREFIX`].
 #[must_use]

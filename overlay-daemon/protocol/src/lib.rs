@@ -8,7 +8,7 @@
 //!
 //! | modules | what they have |
 //! | --- | --- |
-//! | [`time`], [`identity`], [`transport`], [`status`], [`counts`] | values that all others use |
+//! | [`time`], [`identity`], [`transport`], [`status`], [`rejection`], [`counts`] | values that all others use |
 //! | [`frame`], [`limits`], [`codec`], [`message`], [`object`], [`record`], [`control`], [`compress`] | OAP/1: frames, and what is in their payloads |
 //! | [`grant`], [`application`] | what a capability token allows; the names of applications |
 //! | [`footprint`] | the memory that a record takes |
@@ -23,6 +23,7 @@ pub mod time;
 pub mod identity;
 pub mod transport;
 pub mod status;
+pub mod rejection;
 pub mod counts;
 
 pub mod frame;

@@ -49,7 +49,8 @@ use bytes::Bytes;
 use crate::control::{Hello, HelloReply, json, parse};
 use crate::frame::{AppProto, Flags, Frame};
 use crate::identity::TenantId;
-use crate::status::{Reason, Rejection, Status};
+use crate::rejection::Rejection;
+use crate::status::{Reason, Status};
 use crate::time::{Millis, TICK_MS};
 
 /// Streams that one side may have open in a session.

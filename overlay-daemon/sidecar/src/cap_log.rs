@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use overlay_client::{Client, Rejection};
+use overlay_client::{Client, ReachedCap};
 use overlay_process::stderr;
 use tokio::time::Instant;
 
@@ -14,19 +14,17 @@ const WARN_AFTER: Duration = Duration::from_secs(1);
 const MAX_GAP: Duration = Duration::from_secs(5);
 /// A cap is logged again only if it has held nothing back for this long.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
-/// A daemon has fewer caps. Any further reasons are not logged.
-const MAX_REASONS: usize = 16;
-/// In a daemon's reason, this comes before the setting. A rejection without it is not about a cap.
-const ADVICE: &str = ": raise ";
+/// A daemon has fewer caps. Any further ones are not logged.
+const MAX_CAPS: usize = 16;
 
 /// Logs each cap once, with the daemon's words, which name the setting.
 pub(super) async fn run(client: &Client) -> Infallible {
-    let mut rejections = client.throttling();
+    let mut caps = client.reached_caps();
     let mut log = Log::default();
-    while rejections.changed().await.is_ok() {
-        let rejection = rejections.borrow_and_update().clone();
-        if let Some(Rejection { message, retry_after: Some(wait), .. }) = rejection
-            && log.handle_wait(&message, wait, Instant::now()) == Verdict::Warn
+    while caps.changed().await.is_ok() {
+        let cap = caps.borrow_and_update().clone();
+        if let Some(ReachedCap { setting, message, wait }) = cap
+            && log.handle_wait(&setting, wait, Instant::now()) == Verdict::Warn
         {
             stderr::print_line(format_args!("warning: a cap of the mesh holds requests back: {message}"));
         }
@@ -52,18 +50,18 @@ struct Waits {
 
 #[derive(Debug, Default)]
 struct Log {
-    by_reason: BTreeMap<String, Waits>,
+    by_setting: BTreeMap<String, Waits>,
 }
 
 impl Log {
-    fn handle_wait(&mut self, reason: &str, wait: Duration, now: Instant) -> Verdict {
-        self.by_reason.retain(|_, waits| now < waits.until + FORGET_AFTER);
-        let has_room = self.by_reason.len() < MAX_REASONS || self.by_reason.contains_key(reason);
-        if !has_room || !reason.contains(ADVICE) {
+    fn handle_wait(&mut self, setting: &str, wait: Duration, now: Instant) -> Verdict {
+        self.by_setting.retain(|_, waits| now < waits.until + FORGET_AFTER);
+        let has_room = self.by_setting.len() < MAX_CAPS || self.by_setting.contains_key(setting);
+        if !has_room {
             return Verdict::Quiet;
         }
         let first = Waits { until: now, total: Duration::ZERO, is_logged: false };
-        let waits = self.by_reason.entry(reason.to_owned()).or_insert(first);
+        let waits = self.by_setting.entry(setting.to_owned()).or_insert(first);
         if now > waits.until + MAX_GAP {
             waits.total = Duration::ZERO;
         }
@@ -86,15 +84,15 @@ mod tests {
 
     #[test]
     fn each_cap_that_lasts_is_logged_once_until_it_has_long_been_quiet() {
-        const SESSION: &str = "session: raise a";
-        const DAEMON: &str = "daemon: raise b";
+        const SESSION: &str = "overlay.per_peer_rps";
+        const DAEMON: &str = "overlay.rps";
         let began = Instant::now();
         let mut log = Log::default();
-        let mut warnings = |reason, ms: std::ops::Range<u64>, step| {
+        let mut warnings = |setting, ms: std::ops::Range<u64>, step| {
             let mut warned_at = Vec::new();
             for at in ms.step_by(step) {
                 let now = began + Duration::from_millis(at);
-                if log.handle_wait(reason, Duration::from_millis(5), now) == Verdict::Warn {
+                if log.handle_wait(setting, Duration::from_millis(5), now) == Verdict::Warn {
                     warned_at.push(at);
                 }
             }
@@ -103,7 +101,6 @@ mod tests {
         assert_eq!(warnings(SESSION, 0..900, 1), [0; 0], "a short burst of waits that overlap");
         assert_eq!(warnings(DAEMON, 900..1_800, 5), [0; 0], "a short burst at another cap");
         assert_eq!(warnings(SESSION, 10_000..50_000, 2_000), [0; 0], "rare and short waits");
-        assert_eq!(warnings("no setting", 50_000..60_000, 5), [0; 0]);
         assert_eq!(warnings(SESSION, 60_000..900_000, 5), [60_995]);
         assert_eq!(warnings(DAEMON, 900_000..910_000, 5), [900_995], "another cap");
         assert_eq!(warnings(SESSION, 1_000_000..1_010_000, 5), [0; 0]);

@@ -8,14 +8,9 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use overlay_client::{ObjectError, PublishError, Rejection, SessionError, SubscribeError, ValueError};
 use overlay_process::excerpt::excerpt;
-use overlay_protocol::grant::OTHER_SUBJECT;
 use serde::Serialize;
 
 const MEDIA_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
-/// The daemon doesn't know that the session is a sidecar's.
-const SUBJECT_ADVICE: &str = ": it must be for this sidecar. Pass --sidecar to 'overlay-operator token create'. For a \
-                              sidecar that you run by hand, pass --principal with the SPIFFE ID of its certificate, \
-                              or neither if it uses --socket";
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -110,14 +105,8 @@ impl Problem {
 impl From<Rejection> for Problem {
     fn from(rejection: Rejection) -> Self {
         let status = StatusCode::from_u16(rejection.code).unwrap_or(StatusCode::BAD_GATEWAY);
-        let advice = if is_for_other_subject(&rejection) { SUBJECT_ADVICE } else { "" };
-        Self { retry_after: rejection.retry_after, ..Self::new(status, rejection.message + advice) }
+        Self { retry_after: rejection.retry_after, ..Self::new(status, rejection.message) }
     }
-}
-
-/// Released daemons mark this rejection only by its text. No other code in the sidecar reads a daemon's message.
-fn is_for_other_subject(rejection: &Rejection) -> bool {
-    rejection.code == OTHER_SUBJECT.status.code() && rejection.message == OTHER_SUBJECT.message
 }
 
 impl From<PublishError> for Problem {
@@ -217,21 +206,4 @@ pub(super) async fn complete(response: Response) -> Response {
         problem.headers_mut().insert(ALLOW, allow);
     }
     problem
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_token_for_another_subject_gets_advice_about_subjects() {
-        for (code, message, has_advice) in [
-            // This is the text of released daemons.
-            (401, "the token is for another subject", true),
-            (400, "a key is outside the prefix that is replaced: another subject", false),
-        ] {
-            let rejection = Rejection { code, name: String::new(), message: message.to_owned(), retry_after: None };
-            assert_eq!(Problem::from(rejection).detail.contains("--sidecar"), has_advice, "{message}");
-        }
-    }
 }

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use overlay_protocol::control::{DaemonHello, Hello, HelloReply};
 use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_protocol::identity::{Incarnation, TenantId};
+use overlay_protocol::rejection::Rejection;
 use overlay_protocol::session::{Event, MAX_STREAMS, Role, Session, State, TimerAction, Timers};
-use overlay_protocol::status::{Rejection, Status};
+use overlay_protocol::status::Status;
 use overlay_protocol::time::Millis;
 
 /// Each pair of bytes is a step: an action and its subject.

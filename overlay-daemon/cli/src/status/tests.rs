@@ -1,5 +1,6 @@
 use overlay_client::testing::connected;
-use overlay_protocol::status::{self, Status};
+use overlay_protocol::rejection;
+use overlay_protocol::status::Status;
 
 use super::*;
 
@@ -125,7 +126,7 @@ async fn a_rejection_and_an_unreadable_report_are_errors() {
     let token = Bytes::from_static(b"a.b.c");
     let (result, ()) = tokio::join!(request_report(&mut session, &token), async {
         let (start, _) = daemon.start().await;
-        daemon.reject(&start, &status::Rejection::new(Status::Forbidden, "only on the Unix socket"), true).await;
+        daemon.reject(&start, &rejection::Rejection::new(Status::Forbidden, "only on the Unix socket"), true).await;
     });
     assert!(result.unwrap_err().to_string().contains("403 forbidden: only on the Unix socket"));
     let (result, ()) = tokio::join!(request_report(&mut session, &token), async {

@@ -6,7 +6,8 @@ use futures::StreamExt;
 use overlay_protocol::control::{Follow, Operation, START_DELAY_MS};
 use overlay_protocol::frame::{Flags, Frame};
 use overlay_protocol::record::{MIN_DAEMON_VERSION, Publish};
-use overlay_protocol::status::{self, Status};
+use overlay_protocol::rejection;
+use overlay_protocol::status::Status;
 use tempfile::TempDir;
 use tokio::net::UnixListener;
 
@@ -16,6 +17,7 @@ use crate::testing::{ScriptedDaemon, Tripwire, message};
 
 mod counted;
 mod objects;
+mod rewording;
 mod values;
 
 struct Test {
@@ -127,7 +129,7 @@ async fn a_daemon_that_falls_silent_is_left() {
 #[tokio::test(start_paused = true)]
 async fn a_daemon_that_accepts_nothing_is_left() {
     let test = Test::new();
-    let busy = status::Rejection::retry_after(Status::Unavailable, "no peer is connected", 500);
+    let busy = rejection::Rejection::retry_after(Status::Unavailable, "no peer is connected", 500);
     let script = async {
         let (mut lonely, _) = test.accept_publisher().await;
         for _ in 0..3 {
@@ -305,7 +307,7 @@ async fn only_a_daemon_that_answers_moves_the_position() {
 #[tokio::test]
 async fn an_expired_token_is_replaced() {
     let test = Test::new();
-    let expired = status::Rejection::new(Status::Unauthorized, "the token has expired");
+    let expired = rejection::Rejection::new(Status::Unauthorized, "the token has expired");
     let options: SubscribeOptions = vec!["news".parse().unwrap()].into();
     let fixed = test.client.with_token(Token::Fixed(crate::FixedToken::parse(b"a.b.c").unwrap()));
     for (client, can_go_on) in [(&test.client, true), (&fixed, false)] {

@@ -21,10 +21,11 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::attempts::{Attempts, FailedAttempt};
+use super::caps::CapReporter;
 use super::pool::SessionPool;
 use super::session::{AnySession, ByteStream, Session};
 use super::tunnel::Tunnel;
-use crate::error::{Rejection, SessionError};
+use crate::error::SessionError;
 use crate::timeouts;
 
 /// A client that leaves a daemon dials its only address so often, and the attempts overlap if one is slow. It may be a
@@ -153,8 +154,7 @@ pub(crate) struct Connector {
     last: Arc<Mutex<Option<LastUsed>>>,
     /// How the last attempt ended.
     failure: watch::Sender<Option<FailedAttempt>>,
-    /// The last rejection after which a request has waited.
-    throttling: watch::Sender<Option<Rejection>>,
+    pub(crate) caps: CapReporter,
     /// The most that the kernel may hold of what a daemon has sent over TCP. None leaves that to the kernel.
     receive_buffer: Option<usize>,
 }
@@ -203,7 +203,7 @@ impl Connector {
             quic: Arc::default(),
             last: Arc::default(),
             failure,
-            throttling: watch::Sender::default(),
+            caps: CapReporter::default(),
             receive_buffer: None,
         }
     }
@@ -215,15 +215,6 @@ impl Connector {
 
     pub(crate) fn attempts(&self) -> Attempts {
         Attempts(self.failure.subscribe())
-    }
-
-    pub(crate) fn throttling(&self) -> watch::Receiver<Option<Rejection>> {
-        self.throttling.subscribe()
-    }
-
-    /// Tells [`Self::throttling`] of a rejection after which a request waits. That only serves the sidecar's log.
-    pub(crate) fn report_throttling(&self, rejection: &Rejection) {
-        self.throttling.send_replace(Some(rejection.clone()));
     }
 
     /// Establishes a session with the daemon, or with one of the mesh.
@@ -240,7 +231,7 @@ impl Connector {
             Route::Sidecar(tunnel) => tunnel.url.clone(),
             Route::InMemory => String::new(),
         };
-        establish(self.connect_any().await?, name).await
+        self.establish(self.connect_any().await?, name).await
     }
 
     /// A connection to a daemon that is chosen at random, before HELLO.
@@ -343,7 +334,12 @@ impl Connector {
         resolved: Resolved<'_>,
     ) -> Result<(SocketAddr, AnySession), ConnectError> {
         let address = resolved.address;
-        Ok((address, establish(self.dial(mesh, keys, resolved).await?, address.to_string()).await?))
+        Ok((address, self.establish(self.dial(mesh, keys, resolved).await?, address.to_string()).await?))
+    }
+
+    async fn establish(&self, connection: Box<dyn ByteStream>, address: String) -> Result<AnySession, ConnectError> {
+        let session = Session::establish_reporting(connection, Some(self.caps.clone())).await;
+        session.map_err(|source| ConnectError::Hello { address, source })
     }
 
     /// Nothing is sent to a daemon with another identity, so a token is safe with the one that is returned.
@@ -413,10 +409,6 @@ async fn lookup(names: &[String]) -> Result<Vec<Resolved<'_>>, ConnectError> {
         Some(error) if addresses.is_empty() => Err(error),
         _ => Ok(addresses),
     }
-}
-
-async fn establish(connection: Box<dyn ByteStream>, address: String) -> Result<AnySession, ConnectError> {
-    Session::establish(connection).await.map_err(|source| ConnectError::Hello { address, source })
 }
 
 #[cfg(test)]

@@ -2,10 +2,12 @@
 //!
 //! | Modules | Responsibility |
 //! | --- | --- |
+//! | `caps` | the caps that sessions reach, for the sidecar's log |
 //! | `send_queue`, `session` | one session, over any byte stream |
 //! | `pool` | the sessions that wait for the next request |
 //! | `attempts`, `tunnel`, `endpoint` | connecting to a daemon, directly or through a sidecar |
 
+pub(super) mod caps;
 pub(crate) mod send_queue;
 pub(super) mod session;
 pub(super) mod pool;

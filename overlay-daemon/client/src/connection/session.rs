@@ -15,6 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, Wr
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::caps::CapReporter;
 use super::send_queue::{SendQueue, SplitPayload};
 use crate::error::{Rejection, SessionError};
 use crate::timeouts;
@@ -97,6 +98,7 @@ pub struct Session<S> {
     /// The stream that [`Self::close_stream`] has closed last. Its remaining frames are dropped.
     closed_stream: Option<StreamId>,
     next_corr_id: u64,
+    caps: Option<CapReporter>,
 }
 
 impl<S: AsyncRead + AsyncWrite> Session<S> {
@@ -105,6 +107,11 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     /// # Errors
     /// The daemon rejects the session, does not answer, or violates the protocol.
     pub async fn establish(connection: S) -> Result<Self, SessionError> {
+        Self::establish_reporting(connection, None).await
+    }
+
+    /// As [`Self::establish`], for a session that tells `caps` of its rejections.
+    pub(super) async fn establish_reporting(connection: S, caps: Option<CapReporter>) -> Result<Self, SessionError> {
         let (reader, writer) = split(connection);
         let mut session = Self {
             reader,
@@ -121,6 +128,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             asked_at: None,
             closed_stream: None,
             next_corr_id: 1,
+            caps,
         };
         let hello = Hello { ua: Some(USER_AGENT.to_owned()), daemon: None, records: Some(VERSION) };
         let stream = session.allocate_stream(AppProto::CONTROL, TenantId(0));
@@ -400,6 +408,9 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         }
         if self.closed_stream.is_some_and(|closed| closed.corr_id == frame.corr_id) {
             return Ok(None);
+        }
+        if let Some(caps) = &self.caps {
+            caps.handle_frame(&frame);
         }
         Ok(Some(frame))
     }

@@ -223,9 +223,9 @@ impl Objects {
 
     /// Prefers other daemons from now on, if this one has no time or no capacity.
     fn note_failure(&self, daemon: Option<Incarnation>, error: &ObjectError) {
-        if let Some(rejection) = throttling(error) {
-            self.connector.report_throttling(rejection);
-        } else if matches!(error, ObjectError::Unavailable(_) | ObjectError::Rejected(Rejection { code: 429, .. })) {
+        let is_unavailable =
+            matches!(error, ObjectError::Unavailable(_) | ObjectError::Rejected(Rejection { code: 429, .. }));
+        if is_unavailable && throttling(error).is_none() {
             self.connector.handle_unavailable(daemon);
         }
     }

@@ -330,7 +330,6 @@ impl Publisher {
 
     /// If the daemon throttles, refuses the messages that would wait too long.
     fn handle_rejection(&mut self, rejection: Rejection, now: Instant) {
-        self.connector.report_throttling(&rejection);
         if self.backlog.handle_throttled(rejection, now) {
             for key in &self.active {
                 if let Some(queue) = self.topics.peek_mut(key) {

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use overlay_protocol::client::values::{self, Drafts, View, Write, WriteId};
-use overlay_protocol::control::json;
+use overlay_protocol::control::{json, parse};
 use overlay_protocol::counts::Cause;
-use overlay_protocol::frame::Flags;
+use overlay_protocol::frame::{Flags, Frame};
 use overlay_protocol::identity::{Incarnation, Topic, TopicFilter};
+use overlay_protocol::status::{ErrorBody, ErrorReason};
 use overlay_protocol::time::Time;
 use overlay_protocol::values::{Entry, Request, Scope, Update, Version, WriteError};
 use tokio::time::{Instant, timeout};
@@ -20,7 +21,7 @@ use super::handle::Values;
 use super::request::{self, Exchange};
 use super::request_stream::{RequestSession, RequestStream};
 use super::set::ValueSet;
-use crate::error::SessionError;
+use crate::error::{SessionError, check_status};
 use crate::timeouts;
 
 impl Values {
@@ -167,10 +168,19 @@ enum WriteFailure {
     Final(WriteError),
 }
 
+/// Fails if `answer` is a rejection.
+fn check_write_status(answer: &Frame) -> Result<(), WriteFailure> {
+    let Err(error) = check_status(answer) else { return Ok(()) };
+    match parse::<ErrorBody>(&answer.payload).map(|body| body.reason()) {
+        Some(ErrorReason::UnconfirmedWrite) => Err(WriteFailure::Inconclusive(error)),
+        _ => Err(WriteFailure::Rejected(error)),
+    }
+}
+
 impl From<SessionError> for WriteFailure {
     fn from(error: SessionError) -> Self {
         match &error {
-            SessionError::Rejected(rejection) if !rejection.is_unconfirmed_write() => Self::Rejected(error),
+            SessionError::Rejected(_) => Self::Rejected(error),
             _ => Self::Inconclusive(error),
         }
     }
@@ -217,7 +227,8 @@ impl WriteExchange<'_> {
         stream.send(commit).await?;
 
         loop {
-            let answer = stream.next_write_answer().await?;
+            let answer = stream.next_write_frame().await?;
+            check_write_status(&answer)?;
             if answer.flags.has(Flags::END) {
                 let accepted = values.with_view(|view, time| self.write.handle_accepted(&answer.payload, view, time));
                 return Ok(accepted?);

@@ -85,11 +85,7 @@ impl<E: Exchange> Retryable for RetriedRequest<'_, E> {
         if matches!(error, ValueError::Unconfirmed(_)) {
             self.unconfirmed = Some(error.clone());
         }
-        let Some(delay) = self.next_delay(&error) else { return Err(self.unconfirmed.take().unwrap_or(error)) };
-        if let ValueError::Rejected(rejection) = &error {
-            self.values.connector.report_throttling(rejection);
-        }
-        Ok(delay)
+        self.next_delay(&error).ok_or_else(|| self.unconfirmed.take().unwrap_or(error))
     }
 }
 

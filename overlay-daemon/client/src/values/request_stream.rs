@@ -73,14 +73,33 @@ impl RequestStream<'_> {
         }
     }
 
-    /// Waits for the next answer to a write.
+    /// Waits for the next answer to a write, and fails if it is a rejection.
     pub(super) async fn next_write_answer(&mut self) -> Result<Frame, SessionError> {
-        self.next_answer("a write", timeouts::SILENCE, timeouts::SLOW_WRITE).await
+        let frame = self.next_write_frame().await?;
+        check_status(&frame)?;
+        Ok(frame)
+    }
+
+    /// Waits for the next answer to a write, which may be a rejection.
+    pub(super) async fn next_write_frame(&mut self) -> Result<Frame, SessionError> {
+        self.next_frame_within("a write", timeouts::SILENCE, timeouts::SLOW_WRITE).await
+    }
+
+    /// As [`Self::next_frame_within`], but fails if the frame is a rejection.
+    pub(super) async fn next_answer(
+        &mut self,
+        what: &'static str,
+        limit: Duration,
+        slow_limit: Duration,
+    ) -> Result<Frame, SessionError> {
+        let frame = self.next_frame_within(what, limit, slow_limit).await?;
+        check_status(&frame)?;
+        Ok(frame)
     }
 
     /// Waits up to `limit` for the next frame. While the request is still leaving or the answer is arriving, that time
     /// begins anew, up to `slow_limit` in all. The error for a timeout says that `what` got no answer.
-    pub(super) async fn next_answer(
+    async fn next_frame_within(
         &mut self,
         what: &'static str,
         limit: Duration,
@@ -88,9 +107,9 @@ impl RequestStream<'_> {
     ) -> Result<Frame, SessionError> {
         let began = Instant::now();
         let mut deadline = began + limit;
-        let frame = loop {
+        loop {
             if let Ok(received) = timeout_at(deadline, self.next_frame()).await {
-                break received?;
+                return received;
             }
             let progress_at = match self {
                 Self::Own { session, .. } => session.last_transfer(),
@@ -101,9 +120,7 @@ impl RequestStream<'_> {
                 return Err(SessionError::Timeout(what, limit));
             }
             deadline = extended;
-        };
-        check_status(&frame)?;
-        Ok(frame)
+        }
     }
 
     async fn next_frame(&mut self) -> Result<Frame, SessionError> {

@@ -2,7 +2,8 @@
 
 use overlay_protocol::config::Overlay;
 use overlay_protocol::limits::utilization;
-use overlay_protocol::status::{Rejection, Status};
+use overlay_protocol::rejection::Rejection;
+use overlay_protocol::status::{Setting, Status};
 use overlay_protocol::time::Millis;
 use overlay_protocol::token_bucket::TokenBucket;
 
@@ -30,39 +31,45 @@ impl Scope {
     }
 
     const fn too_many_in_flight(self, limit: u32) -> Rejection {
-        let message = match self {
-            Self::Session { daemon_inflight, .. } if limit >= daemon_inflight => {
+        let (setting, message) = match self {
+            Self::Session { daemon_inflight, .. } if limit >= daemon_inflight => (
+                Setting::Inflight,
                 "the session has too many requests in flight: raise the quota overlay.inflight (spec.limits.inflight), \
-                 and then overlay.per_peer_inflight (spec.limits.perPeerInflight) if that is still too low"
-            }
-            Self::Session { .. } => {
+                 and then overlay.per_peer_inflight (spec.limits.perPeerInflight) if that is still too low",
+            ),
+            Self::Session { .. } => (
+                Setting::PerPeerInflight,
                 "the session has too many requests in flight: raise the quota overlay.per_peer_inflight \
-                 (spec.limits.perPeerInflight)"
-            }
-            Self::Daemon => {
-                "the daemon has too many requests in flight: raise the quota overlay.inflight (spec.limits.inflight)"
-            }
+                 (spec.limits.perPeerInflight)",
+            ),
+            Self::Daemon => (
+                Setting::Inflight,
+                "the daemon has too many requests in flight: raise the quota overlay.inflight (spec.limits.inflight)",
+            ),
         };
-        Rejection::retry_after(Status::QuotaExhausted, message, RETRY_SOON_MS)
+        Rejection::retry_after(Status::QuotaExhausted, message, RETRY_SOON_MS).capped_by(setting)
     }
 
     const fn too_many_a_second(self, limit: u32, wait_ms: u64) -> Rejection {
-        let message = match self {
-            Self::Session { daemon_rps, .. } if limit >= daemon_rps => {
+        let (setting, message) = match self {
+            Self::Session { daemon_rps, .. } if limit >= daemon_rps => (
+                Setting::Rps,
                 "the session makes too many requests a second: raise the quota overlay.rps \
                  (spec.limits.requestsPerSecond), and then overlay.per_peer_rps \
-                 (spec.limits.perPeerRequestsPerSecond) if that is still too low"
-            }
-            Self::Session { .. } => {
+                 (spec.limits.perPeerRequestsPerSecond) if that is still too low",
+            ),
+            Self::Session { .. } => (
+                Setting::PerPeerRps,
                 "the session makes too many requests a second: raise the quota overlay.per_peer_rps \
-                 (spec.limits.perPeerRequestsPerSecond)"
-            }
-            Self::Daemon => {
+                 (spec.limits.perPeerRequestsPerSecond)",
+            ),
+            Self::Daemon => (
+                Setting::Rps,
                 "the daemon gets too many requests a second: raise the quota overlay.rps \
-                 (spec.limits.requestsPerSecond)"
-            }
+                 (spec.limits.requestsPerSecond)",
+            ),
         };
-        Rejection::retry_after(Status::QuotaExhausted, message, wait_ms)
+        Rejection::retry_after(Status::QuotaExhausted, message, wait_ms).capped_by(setting)
     }
 }
 
@@ -210,7 +217,8 @@ mod tests {
         ] {
             let mut quota = Quota::new(scope, rps, inflight, Millis(0));
             let rejection = quota.check_slot().and(quota.take_rate(Millis(0))).unwrap_err();
-            assert!(rejection.message.contains(&format!("raise the quota {field}")), "{rejection:?}");
+            assert_eq!(rejection.setting.map(Setting::key), Some(field));
+            assert!(rejection.message.contains(&format!(": raise the quota {field}")), "{rejection:?}");
         }
     }
 

@@ -18,7 +18,8 @@ use overlay_protocol::application::ApplicationName;
 use overlay_protocol::config::{Application, DaemonConfig};
 use overlay_protocol::grant::Principal;
 use overlay_protocol::identity::SpiffeId;
-use overlay_protocol::status::{Reason, Rejection, Status};
+use overlay_protocol::rejection::Rejection;
+use overlay_protocol::status::{Reason, Setting, Status};
 use overlay_protocol::time::Millis;
 use overlay_protocol::token_bucket::TokenBucket;
 
@@ -164,7 +165,8 @@ impl SharedQuota {
     pub(crate) fn check_slot(&self, index: ShareIndex, utilization: u8) -> Result<(), Rejection> {
         let would_borrow = self.share(index).is_some_and(|share| share.inflight >= self.reserved_inflight);
         if self.is_divided() && would_borrow && utilization >= BORROW_BELOW_PERCENT {
-            return Err(Rejection::retry_after(Status::QuotaExhausted, SHARE_IN_FLIGHT, RETRY_SOON_MS));
+            let rejection = Rejection::retry_after(Status::QuotaExhausted, SHARE_IN_FLIGHT, RETRY_SOON_MS);
+            return Err(rejection.capped_by(Setting::Inflight));
         }
         self.total.check_slot()
     }
@@ -222,8 +224,9 @@ impl SharedQuota {
         if wait_ms == 0 || self.may_borrow(share, utilization, now) {
             return Ok(());
         }
-        let message = if share.has_fixed_rate { OWN_RATE } else { SHARE_OF_RATE };
-        Err(Rejection::retry_after(Status::QuotaExhausted, message, wait_ms))
+        let (setting, message) =
+            if share.has_fixed_rate { (Setting::ApplicationRps, OWN_RATE) } else { (Setting::Rps, SHARE_OF_RATE) };
+        Err(Rejection::retry_after(Status::QuotaExhausted, message, wait_ms).capped_by(setting))
     }
 
     fn may_borrow(&self, share: &Share, utilization: u8, now: Millis) -> bool {

@@ -6,7 +6,8 @@
 
 use overlay_protocol::frame::MAX_MESSAGE_BYTES;
 use overlay_protocol::message::chunk_count;
-use overlay_protocol::status::{Rejection, Status};
+use overlay_protocol::rejection::Rejection;
+use overlay_protocol::status::{Setting, Status};
 use overlay_protocol::time::Millis;
 
 use super::usage::Usage;
@@ -164,6 +165,7 @@ pub(crate) fn rejection(bottleneck: Bottleneck, size: u32, unanswered: usize) ->
         Bottleneck::Mesh => (60 * u64::from(chunk_count(size))).max(250),
     };
     Rejection::retry_after(Status::QuotaExhausted, throttling_advice(bottleneck), retry_after_ms)
+        .capped_by(Setting::BurstFrames)
 }
 
 /// Why publishers are throttled, and what helps, in the words that they get themselves.

@@ -101,7 +101,7 @@ use std::collections::BTreeSet;
 
 pub use members::Overload;
 pub use model::events::{Arrival, CredentialExpiry, GossipFrames, NewSession, Output, SessionId};
-pub use model::peer_problem::{ConnectionProblem, PeerProblem};
+pub use model::peer_problem::{ConnectionProblem, PeerProblem, PeerRejection};
 use overlay_protocol::config::{DaemonConfig, PeerIndex, PeerTable, PeersConfig};
 use overlay_protocol::control::{Hello, USER_AGENT};
 use overlay_protocol::counts::Cause;
@@ -109,8 +109,9 @@ use overlay_protocol::frame::{AppProto, Frame};
 use overlay_protocol::grant::{PeerToken, TokenKey};
 use overlay_protocol::identity::{Incarnation, SpiffeId};
 use overlay_protocol::limits::working_memory;
+use overlay_protocol::rejection::Rejection;
 use overlay_protocol::session::{Role, Session, Timers};
-use overlay_protocol::status::{Rejection, Status};
+use overlay_protocol::status::Status;
 use overlay_protocol::time::{Millis, Time};
 pub use state::sessions::BATCH_BYTES;
 

@@ -10,7 +10,8 @@ use overlay_protocol::counts::Serial;
 use overlay_protocol::identity::{Incarnation, TenantId};
 use overlay_protocol::message::{Envelope, MessageId};
 use overlay_protocol::record::{Name, Progress, Record};
-use overlay_protocol::status::{Reason, Rejection};
+use overlay_protocol::rejection::Rejection;
+use overlay_protocol::status::Reason;
 use overlay_protocol::time::{Millis, TICK_MS, Time};
 
 use super::bottleneck;

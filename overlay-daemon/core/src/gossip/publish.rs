@@ -8,7 +8,8 @@ use bytes::Bytes;
 use overlay_protocol::identity::TenantId;
 use overlay_protocol::message::{Envelope, MessageId, Origin};
 use overlay_protocol::record::{Record, split_chunks};
-use overlay_protocol::status::{Rejection, Status};
+use overlay_protocol::rejection::Rejection;
+use overlay_protocol::status::{ErrorReason, Setting, Status};
 use overlay_protocol::time::{Millis, Time};
 
 use super::delivery::receive::Pipeline;
@@ -20,7 +21,8 @@ use super::state::log::Entry;
 use super::state::outboxes::LinkOutboxes;
 use crate::routine::{NEWCOMER, STARTING};
 
-const UNKNOWN_TENANT: Rejection = Rejection::new(Status::Forbidden, "this daemon does not carry the tenant");
+const UNKNOWN_TENANT: Rejection =
+    Rejection::new(Status::Forbidden, "this daemon does not carry the tenant").because(ErrorReason::ForeignTenant);
 const NO_PEER: Rejection =
     Rejection::retry_after(Status::Unavailable, "no peer is connected that could confirm it", 500);
 const LOG_FULL: Rejection = Rejection::retry_after(
@@ -28,12 +30,14 @@ const LOG_FULL: Rejection = Rejection::retry_after(
     "more was published within two seconds than the daemon keeps: raise gossip.store_bytes (up to half of what \
      values and objects leave of spec.limits.memory, and less beside thousands of sessions)",
     500,
-);
+)
+.capped_by(Setting::StoreBytes);
 const TOO_MANY_WAIT: Rejection = Rejection::retry_after(
     Status::Unavailable,
     "too many messages wait for earlier ones: raise gossip.store_bytes, of which they may take a quarter",
     500,
-);
+)
+.capped_by(Setting::StoreBytes);
 pub(crate) const STALE: Rejection =
     Rejection::new(Status::BadRequest, "later messages of this publisher were delivered before this one");
 

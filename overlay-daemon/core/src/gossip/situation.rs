@@ -4,7 +4,7 @@
 use overlay_protocol::counts::Cause;
 use overlay_protocol::identity::TenantId;
 use overlay_protocol::record::Name;
-use overlay_protocol::status::Rejection;
+use overlay_protocol::rejection::Rejection;
 use overlay_protocol::time::Millis;
 
 use super::links::LinkSet;

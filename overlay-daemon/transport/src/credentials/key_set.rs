@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use overlay_protocol::grant::{PeerToken, TokenKey};
 use overlay_protocol::identity::SpiffeId;
-use overlay_protocol::status::Rejection;
+use overlay_protocol::rejection::Rejection;
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ServerConfig, Side};
 

@@ -2,7 +2,7 @@
 
 use overlay_protocol::grant::{Action, Grant, Principal, SignedBy};
 use overlay_protocol::identity::{SpiffeId, TenantId};
-use overlay_protocol::status::Rejection;
+use overlay_protocol::rejection::Rejection;
 
 use super::key_set::KeySet;
 

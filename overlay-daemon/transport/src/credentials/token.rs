@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use jsonwebtoken::{Algorithm, DecodingKey, Header, Validation, decode, decode_header};
 use overlay_protocol::grant::{Claims, TokenKey, VersionedClaims};
-use overlay_protocol::status::{Rejection, Status};
+use overlay_protocol::rejection::Rejection;
+use overlay_protocol::status::Status;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use overlay_protocol::frame::MAX_TOKEN_BYTES;
 use overlay_protocol::grant::{Grant, Principal, SignedBy};
-use overlay_protocol::status::{Rejection, Status};
+use overlay_protocol::rejection::Rejection;
+use overlay_protocol::status::Status;
 use overlay_protocol::time::{Millis, Time};
 use overlay_shared_state::GenerationCache;
 use tokio::sync::watch;

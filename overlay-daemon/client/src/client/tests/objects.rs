@@ -5,7 +5,7 @@ use overlay_protocol::object::ObjectName;
 use super::*;
 use crate::{ObjectError, PutOptions};
 
-const NOT_FOUND: status::Rejection = status::Rejection::new(Status::NotFound, "no daemon has it");
+const NOT_FOUND: rejection::Rejection = rejection::Rejection::new(Status::NotFound, "no daemon has it");
 
 async fn answer_not_found(daemon: &mut ScriptedDaemon) {
     let start = daemon.receive().await.unwrap();
@@ -33,7 +33,7 @@ async fn a_kept_session_that_fails_does_not_count_as_an_attempt() {
             match fate {
                 Fate::Closes => drop(first),
                 Fate::Drains => {
-                    let stopping = status::Rejection::retry_after(Status::Unavailable, "it is stopping", 100);
+                    let stopping = rejection::Rejection::retry_after(Status::Unavailable, "it is stopping", 100);
                     first.reject(&start, &stopping, true).await;
                 }
                 Fate::FallsSilent => assert!(first.receive().await.is_none(), "it has waited until a ping was due"),
@@ -81,7 +81,7 @@ async fn a_request_above_the_rate_is_repeated_in_its_session() {
     let test = Test::new();
     let objects = test.client.objects();
     let script = async {
-        let too_fast = status::Rejection::retry_after(Status::QuotaExhausted, "too many requests a second", 5);
+        let too_fast = rejection::Rejection::retry_after(Status::QuotaExhausted, "too many requests a second", 5);
         let mut daemon = test.accept().await;
         for _ in ["has", "put"] {
             for _ in 0..4 {

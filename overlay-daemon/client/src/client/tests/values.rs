@@ -7,6 +7,12 @@ use crate::values::{SetOptions, ValueError};
 
 /// Receives a write, and ends its session. Returns its request.
 async fn interrupt(test: &Test) -> bytes::Bytes {
+    let (_, start) = receive_write(test).await;
+    start.payload
+}
+
+/// Accepts a session, and receives a write up to the commit that stores it. Also returns its START.
+pub(super) async fn receive_write(test: &Test) -> (ScriptedDaemon, Frame) {
     let mut daemon = ScriptedDaemon::new(test.listener.accept().await.unwrap().0);
     daemon.answer_hello(4).await;
     let start = daemon.receive().await.unwrap();
@@ -18,7 +24,7 @@ async fn interrupt(test: &Test) -> bytes::Bytes {
         }
         commit = Commit::decode(&daemon.receive().await.unwrap().payload);
     }
-    start.payload
+    (daemon, start)
 }
 
 #[tokio::test(start_paused = true)]
@@ -43,7 +49,7 @@ async fn a_session_that_has_refused_a_token_is_not_kept() {
         let script = async {
             let mut daemon = test.accept().await;
             let start = daemon.receive().await.unwrap();
-            daemon.reject(&start, &status::Rejection::new(status, "not with this token"), true).await;
+            daemon.reject(&start, &rejection::Rejection::new(status, "not with this token"), true).await;
             daemon
         };
         let values = test.client.values();

@@ -1,7 +1,8 @@
 //! Sessions with a scripted daemon.
 
 use overlay_protocol::frame::CHUNK_BYTES;
-use overlay_protocol::status::{self, Status};
+use overlay_protocol::rejection;
+use overlay_protocol::status::Status;
 use tokio::time::advance;
 
 use super::*;
@@ -15,7 +16,7 @@ static TOKEN: Bytes = Bytes::from_static(b"a.b.c");
 
 #[tokio::test]
 async fn a_failed_hello_is_an_error() {
-    let busy = status::Rejection::retry_after(Status::Unavailable, "too many sessions", 250);
+    let busy = rejection::Rejection::retry_after(Status::Unavailable, "too many sessions", 250);
     let (client, mut daemon) = connection(4096);
     let (established, ()) = tokio::join!(Session::establish(client), async {
         let hello = daemon.receive().await.unwrap();
@@ -59,7 +60,7 @@ async fn a_rejected_stream_is_an_error() {
         let (opened, ()) = tokio::join!(session.open(AppProto::PUBSUB, TenantId(9), &TOKEN, &open), async {
             let (start, _) = daemon.start().await;
             assert_eq!((start.corr_id, start.tenant, &start.cap), (n, TenantId(9), &TOKEN));
-            daemon.reject(&start, &status::Rejection::retry_after(status, "no", 7), true).await;
+            daemon.reject(&start, &rejection::Rejection::retry_after(status, "no", 7), true).await;
         });
         let Err(SessionError::Rejected(rejection)) = opened else { panic!("opened") };
         assert_eq!(rejection.code, status.code());
@@ -156,7 +157,7 @@ async fn a_rejection_before_the_close_is_received() {
         start
     });
     let (stream, _) = opened.unwrap();
-    daemon.reject(&start, &status::Rejection::new(Status::Unauthorized, "the token has expired"), true).await;
+    daemon.reject(&start, &rejection::Rejection::new(Status::Unauthorized, "the token has expired"), true).await;
     drop(daemon);
     session.send(stream, Flags::REQ, Bytes::from_static(b"\0late")).unwrap();
     let frame = session.next().await.unwrap();

@@ -3,7 +3,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use overlay_protocol::frame::AppProto;
 use overlay_protocol::identity::TenantId;
-use overlay_protocol::status::{self, Status};
+use overlay_protocol::rejection;
+use overlay_protocol::status::Status;
 
 use super::*;
 use crate::publish::backlog::{Backlog, WhenThrottled};
@@ -99,7 +100,7 @@ impl Test {
     }
 
     fn reject(&mut self, status: Status, end: bool) -> Load {
-        let rejection = status::Rejection::retry_after(status, "no", 500);
+        let rejection = rejection::Rejection::retry_after(status, "no", 500);
         self.answer(status.code(), end, rejection.body(self.streams))
     }
 
@@ -160,7 +161,7 @@ fn a_debt_beyond_the_timeout_is_answered_at_once_with_the_time_that_is_left() {
     test.open();
     test.opened();
     test.sent();
-    let debt = status::Rejection::retry_after(Status::QuotaExhausted, "no", 16_000);
+    let debt = rejection::Rejection::retry_after(Status::QuotaExhausted, "no", 16_000);
     test.answer(429, false, debt.body(test.streams));
     assert_eq!((test.sent(), wait(&mut first)), (vec![], Some(16)));
 
@@ -322,7 +323,7 @@ fn an_expired_token_is_read_again() {
     test.opened();
     test.sent();
     test.accept(1);
-    let rejection = status::Rejection::new(Status::Unauthorized, "the token has expired");
+    let rejection = rejection::Rejection::new(Status::Unauthorized, "the token has expired");
     test.answer(401, false, rejection.body(test.streams));
     assert!(matches!(test.transmit(), Some(Transmit::Close(_))));
     assert_eq!(test.open(), (1, 1));
@@ -400,7 +401,7 @@ fn each_message_is_published_with_its_own_token() {
     test.accept(1);
     assert!(matches!(test.transmit(), Some(Transmit::Close(_))));
     assert_eq!(test.open(), (1, 1));
-    let rejection = status::Rejection::new(Status::Forbidden, "no");
+    let rejection = rejection::Rejection::new(Status::Forbidden, "no");
     test.answer(403, true, rejection.body(test.streams));
     for rejected in &mut answers[1..3] {
         assert!(matches!(result(rejected), Some(Err(PublishError::Rejected(r))) if r.code == 403));

@@ -12,8 +12,9 @@ use overlay_protocol::control::{DaemonHello, Hello, HelloReply, TOO_OLD};
 use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_protocol::grant::Grant;
 use overlay_protocol::record::Record;
+use overlay_protocol::rejection::Rejection;
 use overlay_protocol::session::{Event, State};
-use overlay_protocol::status::{Reason, Rejection, Status};
+use overlay_protocol::status::{Reason, Status};
 use overlay_protocol::time::Time;
 use overlay_protocol::values::ClientVersion;
 

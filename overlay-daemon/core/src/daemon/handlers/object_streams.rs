@@ -12,7 +12,8 @@ use overlay_protocol::frame::{Flags, Frame};
 use overlay_protocol::grant::{Action, Grant};
 use overlay_protocol::identity::TenantId;
 use overlay_protocol::object::ObjectRecord;
-use overlay_protocol::status::{Reason, Rejection, Status};
+use overlay_protocol::rejection::Rejection;
+use overlay_protocol::status::{Reason, Status};
 use overlay_protocol::time::Time;
 
 use crate::daemon::Daemon;

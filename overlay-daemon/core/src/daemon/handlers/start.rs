@@ -15,7 +15,8 @@ use overlay_protocol::grant::{Action, Grant, Principal, TOKEN_VERSION};
 use overlay_protocol::identity::TopicFilter;
 use overlay_protocol::message::{MessageId, PublisherId, PublisherNonce};
 use overlay_protocol::record::Record;
-use overlay_protocol::status::{Refusal, Rejection, Status};
+use overlay_protocol::rejection::{Refusal, Rejection};
+use overlay_protocol::status::Status;
 use overlay_protocol::time::Time;
 use overlay_protocol::values::ClientVersion;
 

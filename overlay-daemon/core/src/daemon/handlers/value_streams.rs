@@ -8,7 +8,8 @@
 
 use overlay_protocol::frame::Frame;
 use overlay_protocol::grant::Grant;
-use overlay_protocol::status::{Refusal, Rejection, Status};
+use overlay_protocol::rejection::{Refusal, Rejection};
+use overlay_protocol::status::Status;
 use overlay_protocol::time::{Millis, Time};
 use overlay_protocol::values::{BatchContents, ClientVersion, KeyChange, Request};
 

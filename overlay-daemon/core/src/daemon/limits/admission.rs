@@ -20,7 +20,8 @@
 use overlay_protocol::grant::Principal;
 use overlay_protocol::limits::WRITE_BYTES;
 use overlay_protocol::record::MAX_RECORD_BYTES;
-use overlay_protocol::status::{Reason, Rejection, Status};
+use overlay_protocol::rejection::Rejection;
+use overlay_protocol::status::{Reason, Setting, Status};
 use overlay_protocol::time::Millis;
 use overlay_protocol::transport::Transport;
 
@@ -41,12 +42,14 @@ const TOO_MANY_SESSIONS: Rejection = Rejection::retry_after(
     Status::QuotaExhausted,
     "the daemon has too many sessions: raise overlay.max_sessions (spec.limits.maxSessions)",
     1_000,
-);
+)
+.capped_by(Setting::MaxSessions);
 pub(in crate::daemon) const OUT_OF_MEMORY: Rejection = Rejection::retry_after(
     Status::Unavailable,
     "the daemon's memory is used up: raise overlay.memory_bytes (spec.limits.memory)",
     1_000,
-);
+)
+.capped_by(Setting::MemoryBytes);
 const UNKNOWN_CLIENT: Rejection = Rejection::new(
     Status::Forbidden,
     "the daemon does not accept this client: list it in auth.clients, or in overlay.clients",
@@ -56,12 +59,14 @@ const SHEDDING: Rejection = Rejection::retry_after(
     "the daemon sheds writes: its queues, memory or file descriptors have reached readiness.shed_at_percent \
      (spec.readiness.shedAtPercent)",
     500,
-);
+)
+.capped_by(Setting::ShedAtPercent);
 const SHORT_OF_MEMORY: Rejection = Rejection::retry_after(
     Status::Unavailable,
     "the daemon sheds writes, because memory is short: raise overlay.memory_bytes (spec.limits.memory)",
     500,
-);
+)
+.capped_by(Setting::MemoryBytes);
 const UNREAD_ANSWERS: Rejection = Rejection::retry_after(
     Status::QuotaExhausted,
     "the session has not read its earlier answers, and the daemon's memory is too short to queue more",

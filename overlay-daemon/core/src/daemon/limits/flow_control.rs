@@ -16,7 +16,8 @@ use bytes::Bytes;
 use overlay_protocol::flood::{FloodVerdict, PAUSE_MS};
 use overlay_protocol::frame::{Flags, Frame, MAX_MESSAGE_BYTES};
 use overlay_protocol::record::Record;
-use overlay_protocol::status::{Rejection, Status};
+use overlay_protocol::rejection::Rejection;
+use overlay_protocol::status::Status;
 use overlay_protocol::time::Millis;
 
 use crate::daemon::model::events::{Output, SessionId};

@@ -8,7 +8,8 @@ use overlay_protocol::control::{Follow, LastMessage, LaterOperation, Operation, 
 use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_protocol::identity::{Incarnation, Topic};
 use overlay_protocol::message::PublisherNonce;
-use overlay_protocol::status::{Rejection, Status};
+use overlay_protocol::rejection::Rejection;
+use overlay_protocol::status::Status;
 use overlay_protocol::values;
 use overlay_protocol::values::Scope;
 

@@ -15,8 +15,9 @@ use std::collections::BTreeMap;
 use overlay_protocol::backoff::MAX_DELAY_MS;
 use overlay_protocol::config::PeerIndex;
 use overlay_protocol::frame::AppProto;
+use overlay_protocol::rejection::Rejection;
 use overlay_protocol::session::State;
-use overlay_protocol::status::{Reason, Rejection};
+use overlay_protocol::status::Reason;
 use overlay_protocol::time::Millis;
 
 use crate::daemon::model::events::{Output, SessionId};

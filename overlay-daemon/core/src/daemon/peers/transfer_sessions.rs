@@ -21,8 +21,9 @@ use overlay_protocol::control::{Operation, json};
 use overlay_protocol::frame::{AppProto, Frame};
 use overlay_protocol::identity::{Incarnation, TenantId};
 use overlay_protocol::record::Record;
+use overlay_protocol::rejection::Rejection;
 use overlay_protocol::session::Role;
-use overlay_protocol::status::{Rejection, Status};
+use overlay_protocol::status::Status;
 
 use crate::daemon::model::events::{Output, SessionId};
 use crate::daemon::model::peer_problem::NOT_A_PEER;

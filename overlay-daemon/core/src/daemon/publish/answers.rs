@@ -7,7 +7,8 @@
 
 use bytes::Bytes;
 use overlay_protocol::frame::{AppProto, Flags, Frame};
-use overlay_protocol::status::{Reason, Rejection};
+use overlay_protocol::rejection::Rejection;
+use overlay_protocol::status::Reason;
 
 use crate::daemon::model::events::SessionId;
 use crate::daemon::model::request::KEEPS_STREAM;

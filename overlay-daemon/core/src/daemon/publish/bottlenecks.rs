@@ -2,7 +2,7 @@
 
 use overlay_protocol::frame::Frame;
 use overlay_protocol::message::Envelope;
-use overlay_protocol::status::Rejection;
+use overlay_protocol::rejection::Rejection;
 use overlay_protocol::time::Millis;
 
 use super::uploads::{self, NO_PUBLISH_STREAM};

@@ -15,7 +15,8 @@ use overlay_protocol::limits::CONFIRM_MS;
 use overlay_protocol::message::digest;
 use overlay_protocol::message::{Envelope, MessageId};
 use overlay_protocol::record::{Chunk, Publish};
-use overlay_protocol::status::{Rejection, Status};
+use overlay_protocol::rejection::Rejection;
+use overlay_protocol::status::Status;
 use overlay_protocol::time::{Millis, Time};
 
 use super::answers;

@@ -8,7 +8,8 @@
 //! at most one upload at a time.
 
 use overlay_protocol::frame::{CHUNK_BYTES, MAX_MESSAGE_BYTES};
-use overlay_protocol::status::{Rejection, Status};
+use overlay_protocol::rejection::Rejection;
+use overlay_protocol::status::Status;
 use overlay_protocol::time::{Millis, Time};
 
 use super::answers;

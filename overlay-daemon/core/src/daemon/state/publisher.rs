@@ -11,7 +11,8 @@ use std::collections::VecDeque;
 use overlay_protocol::control::LastMessage;
 use overlay_protocol::footprint::release_spare_slots;
 use overlay_protocol::message::{MessageId, PublisherId};
-use overlay_protocol::status::{Rejection, Status};
+use overlay_protocol::rejection::Rejection;
+use overlay_protocol::status::Status;
 
 use crate::admission::request_kind::Sequence;
 use crate::admission::throttle::Usages;

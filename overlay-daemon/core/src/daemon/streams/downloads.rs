@@ -21,7 +21,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use overlay_protocol::object::{ObjectName, ObjectRecord, PIECE_BYTES, WINDOW_PIECES};
-use overlay_protocol::status::{Rejection, Status};
+use overlay_protocol::rejection::Rejection;
+use overlay_protocol::status::Status;
 
 use crate::daemon::model::events::SessionId;
 use crate::daemon::state::context::Context;

@@ -9,8 +9,9 @@
 
 use bytes::Bytes;
 use overlay_protocol::frame::{AppProto, Flags, Frame};
+use overlay_protocol::rejection::Refusal;
 use overlay_protocol::session::Stream;
-use overlay_protocol::status::{Reason, Refusal};
+use overlay_protocol::status::Reason;
 
 use super::downloads::Downloads;
 use super::object_queue::{MAX_WAITING_BYTES, ObjectQueue, stream_id};

@@ -11,7 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_protocol::grant::{SignedBy, StreamExpiry, TokenKey};
-use overlay_protocol::status::{Rejection, Status};
+use overlay_protocol::rejection::Rejection;
+use overlay_protocol::status::Status;
 use overlay_protocol::time::{Millis, Time};
 
 use crate::daemon::model::events::SessionId;

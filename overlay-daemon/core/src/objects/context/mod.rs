@@ -14,7 +14,7 @@ pub(super) mod named;
 use overlay_protocol::config::ObjectLimits;
 use overlay_protocol::identity::TenantId;
 use overlay_protocol::object::{Description, Need, TTL_MS};
-use overlay_protocol::status::Rejection;
+use overlay_protocol::rejection::Rejection;
 use overlay_protocol::time::Time;
 
 use self::named::NamedObjects;

@@ -6,7 +6,8 @@
 
 use bytes::Bytes;
 use overlay_protocol::object::PIECE_BYTES;
-use overlay_protocol::status::{Refusal, Rejection, Status};
+use overlay_protocol::rejection::{Refusal, Rejection};
+use overlay_protocol::status::{ErrorReason, Setting, Status};
 
 use super::Copies;
 use super::local_copy::LocalCopy;
@@ -35,7 +36,8 @@ pub(super) const VOLUME_FULL: Rejection = Rejection::retry_after(
     "the daemon has no room for the object: its volume is full or has failed, see its log. It must be larger than \
      storage.size",
     5_000,
-);
+)
+.because(ErrorReason::NoRoom);
 
 /// What it takes to find some more space.
 struct EvictionPlan {
@@ -56,6 +58,8 @@ struct LimitText {
     limits: String,
     /// The settings that raise them.
     settings: &'static str,
+    /// The first of them, for programs.
+    first: Setting,
 }
 
 impl LimitText {
@@ -65,11 +69,13 @@ impl LimitText {
         let mib = |bytes: u64| bytes.div_ceil(1 << 20);
         let memory = format!("{} MiB of cache.memory", mib(limit.memory));
         if limit.disk == 0 {
-            Self { limits: memory, settings: MEMORY_SETTINGS }
+            Self { limits: memory, settings: MEMORY_SETTINGS, first: Setting::CacheBytes }
         } else if disk_shortfall.disk == 0 {
-            Self { limits: format!("{memory}, which holds the hashes of all objects"), settings: MEMORY_SETTINGS }
+            let limits = format!("{memory}, which holds the hashes of all objects");
+            Self { limits, settings: MEMORY_SETTINGS, first: Setting::CacheBytes }
         } else {
-            Self { limits: format!("{memory} or {} MiB of storage.size", mib(limit.disk)), settings: "storage.size" }
+            let limits = format!("{memory} or {} MiB of storage.size", mib(limit.disk));
+            Self { limits, settings: "storage.size", first: Setting::StorageBytes }
         }
     }
 }
@@ -267,8 +273,9 @@ impl Copies {
         let in_memory = Space::of(Medium::Memory, size);
         let fits_alone = on_disk.minus(limit).is_zero() || in_memory.minus(limit).is_zero();
         if !fits_alone {
-            let LimitText { limits, settings } = LimitText::new(limit, on_disk.minus(limit));
-            return Refusal(TOO_LARGE, format!(": with its hashes, it doesn't fit into {limits}. Raise {settings}"));
+            let LimitText { limits, settings, first } = LimitText::new(limit, on_disk.minus(limit));
+            let detail = format!(": with its hashes, it doesn't fit into {limits}. Raise {settings}");
+            return Refusal(TOO_LARGE.no_room_in(first), detail);
         }
 
         let shortfall = self.plan_eviction(cx, on_disk).shortfall;
@@ -277,7 +284,8 @@ impl Copies {
             return VOLUME_FULL.into();
         }
         let rejection =
-            Rejection::retry_after(Status::QuotaExhausted, "the daemon has no room for the object", self.retry_ms(cx));
+            Rejection::retry_after(Status::QuotaExhausted, "the daemon has no room for the object", self.retry_ms(cx))
+                .because(ErrorReason::NoRoom);
         // Removing the object of a value would make its key unknown.
         let holds_values = self.iter().any(|(key, _)| cx.named.contains(key));
         let advice = if holds_values {
@@ -290,8 +298,8 @@ impl Copies {
         if shortfall.objects > 0 {
             return Refusal(rejection, detail(&format!("its limit of {MAX_OBJECTS} objects"), "add daemons"));
         }
-        let LimitText { limits, settings } = LimitText::new(limit, shortfall);
-        Refusal(rejection, detail(&limits, &format!("raise {settings}")))
+        let LimitText { limits, settings, first } = LimitText::new(limit, shortfall);
+        Refusal(rejection.no_room_in(first), detail(&limits, &format!("raise {settings}")))
     }
 
     /// When a refused client should try again: about when the next kept object expires.

@@ -26,7 +26,7 @@ use bytes::Bytes;
 pub use disk::{Disk, LaterFormat};
 pub(super) use local_copy::LocalCopy;
 use overlay_protocol::object::{Description, Need, ObjectRecord, Tree};
-use overlay_protocol::status::Refusal;
+use overlay_protocol::rejection::Refusal;
 use overlay_protocol::time::Millis;
 pub(super) use store::Body;
 

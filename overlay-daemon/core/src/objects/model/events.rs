@@ -5,7 +5,7 @@ use bytes::Bytes;
 use overlay_protocol::config::ObjectLimits;
 use overlay_protocol::identity::{Incarnation, TenantId};
 use overlay_protocol::object::ObjectName;
-use overlay_protocol::status::Rejection;
+use overlay_protocol::rejection::Rejection;
 
 use crate::failure_domain::{Exclusions, Proximity};
 

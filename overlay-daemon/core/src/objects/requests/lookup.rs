@@ -3,7 +3,8 @@
 //! prove that no daemon has the object. Only if some daemon is out of reach does it wait for its timeout.
 
 use overlay_protocol::object::{CensusId, Counted, Offer, Subject};
-use overlay_protocol::status::{Refusal, Rejection, Status};
+use overlay_protocol::rejection::{Refusal, Rejection};
+use overlay_protocol::status::Status;
 use overlay_protocol::time::Millis;
 
 use crate::objects::discovery::census::{OwnAnswer, Question};

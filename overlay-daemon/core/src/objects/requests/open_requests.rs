@@ -7,7 +7,7 @@ use bytes::Bytes;
 use overlay_protocol::control::Put;
 use overlay_protocol::identity::TenantId;
 use overlay_protocol::object::{Holding, ObjectRecord, WINDOW_PIECES};
-use overlay_protocol::status::{Refusal, Rejection};
+use overlay_protocol::rejection::{Refusal, Rejection};
 
 use super::lookup::{Lookup, unavailable};
 use super::request::{Goal, Request, Stage, Step, StepOutcome};

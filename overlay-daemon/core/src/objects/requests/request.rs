@@ -13,7 +13,8 @@ use std::ops::Range;
 
 use overlay_protocol::identity::TenantId;
 use overlay_protocol::object::{CensusId, Counted, Description, ObjectRecord, Offer, Subject, Tally, WINDOW_PIECES};
-use overlay_protocol::status::{Refusal, Rejection, Status};
+use overlay_protocol::rejection::{Refusal, Rejection};
+use overlay_protocol::status::{ErrorReason, Status};
 use overlay_protocol::time::Millis;
 
 use super::lookup::{Access, Lookup, LookupResult, NO_PEER, unavailable};
@@ -45,7 +46,8 @@ const NO_KEEPER: Rejection = Rejection::retry_after(
     "no peer has room for the second copy of the object. Remove others that no value uses, wait until they expire, \
      or raise storage.size or cache.memory",
     5_000,
-);
+)
+.because(ErrorReason::NoRoom);
 const NO_KEEPER_FOR_VALUE: Rejection = Rejection {
     message: "no peer has room for the second copy of the object. A value keeps its old version until the new one is \
               stored, so both versions must fit. Raise storage.size or cache.memory, delete values, or remove objects \

@@ -10,7 +10,8 @@ use overlay_protocol::identity::TenantId;
 use overlay_protocol::object::{
     DEFAULT_TTL_MS, Description, LEASE_MS, Lease, Need, TTL_MS, TreeBuilder, is_content_type,
 };
-use overlay_protocol::status::{Refusal, Rejection, Status};
+use overlay_protocol::rejection::{Refusal, Rejection};
+use overlay_protocol::status::Status;
 
 use crate::objects::copies::{Body, Copies, Uploaded};
 use crate::objects::model::key::ObjectKey;

@@ -8,7 +8,8 @@
 use std::ops::Range;
 
 use overlay_protocol::object::{Description, MAX_RANGES, ObjectRecord};
-use overlay_protocol::status::{Refusal, Rejection, Status};
+use overlay_protocol::rejection::{Refusal, Rejection};
+use overlay_protocol::status::Status;
 
 use crate::objects::context::STOPPING;
 use crate::objects::discovery::search::MAX_HOPS;

@@ -7,8 +7,8 @@ use overlay_protocol::client::values::{self, Answer, Mode};
 use overlay_protocol::control::{json, parse};
 use overlay_protocol::frame::{AppProto, Frame};
 use overlay_protocol::identity::TopicFilter;
-use overlay_protocol::status::ErrorBody;
-use overlay_protocol::values::{Entry, Request, UNCONFIRMED, Update, Version, WriteError};
+use overlay_protocol::status::{ErrorBody, ErrorReason};
+use overlay_protocol::values::{Entry, Request, Update, Version, WriteError};
 
 use super::app::App;
 use super::call::Call;
@@ -211,7 +211,7 @@ impl JobRunner {
         let Some(call) = self.call.as_mut().filter(|call| call.awaits_answer()) else { return };
         call.abandon_at = None;
         // A write that no peer has confirmed may still take effect, like one without an answer.
-        let refusal = rejection.filter(|body| body.message != UNCONFIRMED.message);
+        let refusal = rejection.filter(|body| body.reason() != ErrorReason::UnconfirmedWrite);
         let may_repeat = if let Some(refusal) = refusal {
             call.last_error = refusal.message;
             refusal.retry_after_ms.is_some_and(|ms| ms <= MAX_RETRY_AFTER_MS)

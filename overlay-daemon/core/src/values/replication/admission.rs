@@ -1,6 +1,7 @@
 //! Refuses the reads and writes that a daemon can't serve correctly now, with a message that names the remedy.
 
-use overlay_protocol::status::Rejection;
+use overlay_protocol::rejection::Rejection;
+use overlay_protocol::status::ErrorReason;
 
 use super::replica::Replica;
 use crate::routine::LOADING;
@@ -10,7 +11,8 @@ const WRONG_CLOCK: Rejection = Rejection::unavailable(
     "the daemon's clock differs by more than 30 s from those of most of its peers: set the nodes' clocks",
 );
 const FULL: Rejection =
-    Rejection::unavailable("the daemon has more values than it can hold: raise values.memory and values.maxKeys");
+    Rejection::unavailable("the daemon has more values than it can hold: raise values.memory and values.maxKeys")
+        .because(ErrorReason::NoRoom);
 
 /// Checks that the daemon can answer readers.
 ///

@@ -10,7 +10,8 @@ use overlay_protocol::config::ValueLimits;
 use overlay_protocol::grant::{Action, Grant};
 use overlay_protocol::identity::{Incarnation, TenantId};
 use overlay_protocol::object::ObjectName;
-use overlay_protocol::status::{Refusal, Rejection, Status};
+use overlay_protocol::rejection::{Refusal, Rejection};
+use overlay_protocol::status::{ErrorReason, Status};
 use overlay_protocol::time::{Millis, Time};
 use overlay_protocol::values::model::entry::Entry;
 use overlay_protocol::values::model::stats::ValueStats;
@@ -202,7 +203,7 @@ impl Engine {
             Err(refusal) => Err(refusal),
         };
         if let Err(Refusal(rejection, detail)) = result {
-            if rejection == capacity::NO_ROOM {
+            if rejection.reason == ErrorReason::NoRoom && rejection.status == Status::QuotaExhausted {
                 self.capacity_refusals += 1;
             }
             self.commands.push(Command::Reject(stream, rejection, detail));

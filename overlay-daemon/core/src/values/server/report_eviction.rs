@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 
 use overlay_protocol::grant::REPORT_PREFIX;
 use overlay_protocol::identity::{TenantId, TopicFilter};
-use overlay_protocol::status::Refusal;
+use overlay_protocol::rejection::Refusal;
 use overlay_protocol::time::Millis;
 use overlay_protocol::values::model::entry::Entry;
 

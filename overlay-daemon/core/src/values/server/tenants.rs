@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use overlay_protocol::config::ValueLimits;
 use overlay_protocol::identity::{Incarnation, TenantId};
-use overlay_protocol::status::Refusal;
+use overlay_protocol::rejection::Refusal;
 use overlay_protocol::time::Millis;
 use overlay_protocol::values::model::entry::Entry;
 

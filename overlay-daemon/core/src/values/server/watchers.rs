@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use overlay_protocol::grant::Grant;
 use overlay_protocol::identity::TopicFilter;
-use overlay_protocol::status::Rejection;
+use overlay_protocol::rejection::Rejection;
 use overlay_protocol::values::records::client_record::KeyChange;
 use overlay_protocol::values::records::standing::{ClientVersion, Standing};
 

@@ -12,7 +12,8 @@ use std::iter::Sum;
 use std::ops::{Add, AddAssign};
 
 use overlay_protocol::config::ValueLimits;
-use overlay_protocol::status::{Refusal, Rejection, Status};
+use overlay_protocol::rejection::{Refusal, Rejection};
+use overlay_protocol::status::{ErrorReason, Setting, Status};
 use overlay_protocol::values::model::entry::Entry;
 use overlay_protocol::values::model::reports::is_report;
 
@@ -27,8 +28,8 @@ const PURGE_RESERVE_DIVISOR: u64 = 8;
 const REPORT_DIVISOR: u64 = 4;
 
 /// The beginning of each refusal in this file. A `Refusal` appends its detail to this text.
-pub(crate) const NO_ROOM: Rejection =
-    Rejection::retry_after(Status::QuotaExhausted, "the mesh has no room for the value", 30_000);
+const NO_ROOM: Rejection = Rejection::retry_after(Status::QuotaExhausted, "the mesh has no room for the value", 30_000)
+    .because(ErrorReason::NoRoom);
 /// The remark for [`no_room`] if there is nothing to explain.
 pub(crate) const NO_REMARK: &str = "";
 /// The remark for [`no_room`] if tombstones can't be evicted, because a daemon can't take part in a purge.
@@ -234,7 +235,8 @@ pub(crate) fn no_room(shortfall: Usage, limits: &ValueLimits, remark: &str) -> R
     } else {
         format!(" within its limit of {} MiB: raise values.memory{remark}", limits.memory_bytes >> 20)
     };
-    Refusal(NO_ROOM, detail)
+    let setting = if shortfall.keys > 0 { Setting::ValueKeys } else { Setting::ValueBytes };
+    Refusal(NO_ROOM.no_room_in(setting), detail)
 }
 
 /// The refusal of a write whose purge can't end, because a daemon is missing.

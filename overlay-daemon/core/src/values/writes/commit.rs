@@ -7,7 +7,8 @@
 //!   fence refuses every write that this cutoff would delete.
 //! - If the fence has passed its clock, it must be lifted: see "Slow replaces" in `versioning`.
 
-use overlay_protocol::status::{Refusal, Rejection, Status};
+use overlay_protocol::rejection::{Refusal, Rejection};
+use overlay_protocol::status::Status;
 use overlay_protocol::values::model::entry::{Entry, Kind, Version};
 use overlay_protocol::values::model::reports;
 use overlay_protocol::values::model::wire::Batch;

@@ -15,7 +15,8 @@
 //! fence, which brings it all other claims.
 
 use overlay_protocol::identity::TopicFilter;
-use overlay_protocol::status::{Refusal, Rejection, Status};
+use overlay_protocol::rejection::{Refusal, Rejection};
+use overlay_protocol::status::Status;
 use overlay_protocol::values::model::bounds::MAX_SKEW_MS;
 use overlay_protocol::values::model::entry::{Entry, Kind, Version};
 use overlay_protocol::values::model::filters::overlap;

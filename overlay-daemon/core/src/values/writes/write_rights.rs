@@ -4,7 +4,8 @@
 use overlay_protocol::config::ValueLimits;
 use overlay_protocol::grant::{Action, Grant};
 use overlay_protocol::identity::{TenantId, TopicFilter};
-use overlay_protocol::status::{Refusal, Rejection, Status};
+use overlay_protocol::rejection::{Refusal, Rejection};
+use overlay_protocol::status::Status;
 use overlay_protocol::values::model::entry::{Entry, Kind};
 use overlay_protocol::values::model::reports;
 use overlay_protocol::values::records::client_record::Scope;

@@ -11,7 +11,8 @@
 use bytes::Bytes;
 use overlay_protocol::counts::Serial;
 use overlay_protocol::limits::CONFIRM_MS;
-use overlay_protocol::status::{Refusal, Rejection, Status};
+use overlay_protocol::rejection::{Refusal, Rejection};
+use overlay_protocol::status::{Setting, Status};
 use overlay_protocol::time::Millis;
 use overlay_protocol::values::model::entry::{Entry, MAX_CONTENT_BYTES};
 use overlay_protocol::values::model::reports;
@@ -45,8 +46,12 @@ const INTERRUPTED: Rejection = Rejection::new(
     "the prefix became unknown again while it was being filled: read the source once more, and fill with that",
 );
 const STALLED: Rejection = Rejection::unavailable("the client has not gone on with its write for a minute");
-const BUSY: Rejection =
-    Rejection::retry_after(Status::QuotaExhausted, "other large writes take the daemon's memory for now", 500);
+const BUSY: Rejection = Rejection::retry_after(
+    Status::QuotaExhausted,
+    "other large writes take the daemon's memory for now: raise values.memory",
+    500,
+)
+.capped_by(Setting::ValueBytes);
 const PURGING: Rejection =
     Rejection::retry_after(Status::QuotaExhausted, "the daemons are still agreeing to purge tombstones for room", 200);
 

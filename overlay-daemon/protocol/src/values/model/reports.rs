@@ -16,7 +16,8 @@ use serde::Deserialize;
 use super::entry::{Entry, Kind};
 use crate::grant::REPORT_PREFIX;
 use crate::identity::TopicFilter;
-use crate::status::{Rejection, Status};
+use crate::rejection::Rejection;
+use crate::status::Status;
 
 /// The most bytes of a report's content.
 const MAX_REPORT_BYTES: usize = 2_048;

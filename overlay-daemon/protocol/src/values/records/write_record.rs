@@ -10,12 +10,14 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::status::Rejection;
+use crate::rejection::Rejection;
+use crate::status::ErrorReason;
 use crate::values::model::entry::{Entry, STAMP_BYTES, Version};
 use crate::values::model::wire::{Batch, pack, unpack};
 
-/// The client recognises this exact text, and concludes that the write may have taken effect.
-pub const UNCONFIRMED: Rejection = Rejection::unavailable("no peer has confirmed the write in time");
+/// The write may have taken effect. The client protocol documents this text, so it must not change.
+pub const UNCONFIRMED: Rejection =
+    Rejection::unavailable("no peer has confirmed the write in time").because(ErrorReason::UnconfirmedWrite);
 
 /// Why a write can't go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -11,8 +11,9 @@ use overlay_protocol::flood::FRAMES_PER_START;
 use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_protocol::grant::Principal;
 use overlay_protocol::identity::TenantId;
+use overlay_protocol::rejection::{Refusal, Rejection};
 use overlay_protocol::session::Stream;
-use overlay_protocol::status::{Reason, Refusal, Rejection, Status};
+use overlay_protocol::status::{Reason, Status};
 
 use super::SessionTable;
 use crate::daemon::state::session_state::StreamKind;
@@ -78,7 +79,7 @@ impl SessionTable {
         Frame::response(request, rejection.status.code(), end, rejection.body_with(request.corr_id, &detail))
     }
 
-    /// The end of a 403, which says whose permissions to change. Daemons get none, since they compare the whole text.
+    /// The end of a 403, which says whose permissions to change. Daemons get none, since 0.12 compares the whole text.
     fn describe_client(&self, id: SessionId) -> Option<String> {
         match (self.application(id), &self.get(id)?.principal) {
             (_, Principal::Certificate(identity)) if !identity.is_client() => None,

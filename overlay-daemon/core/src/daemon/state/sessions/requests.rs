@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use overlay_protocol::application::ApplicationName;
 use overlay_protocol::message::chunk_count;
-use overlay_protocol::status::Rejection;
+use overlay_protocol::rejection::Rejection;
 use overlay_protocol::time::Millis;
 
 use super::SessionTable;

@@ -1,7 +1,4 @@
-//! Rejections: their status codes, and the JSON object that explains them.
-
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+//! The status codes of rejections, and the labels by which metrics count them.
 
 /// The status of a rejection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -56,7 +53,7 @@ impl Status {
         }
     }
 
-    /// The name in [`ErrorBody::code`].
+    /// The name in [`ErrorBody::code`](super::ErrorBody::code).
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -143,81 +140,4 @@ impl Reason {
             Self::Stale => "stale",
         }
     }
-}
-
-/// A rejection, before it is sent on a stream.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rejection {
-    /// The status.
-    pub status: Status,
-    /// A short text for people, without internals or secrets.
-    pub message: &'static str,
-    /// Milliseconds to wait before a retry. Sent only with 429 and 503.
-    pub retry_after_ms: u64,
-}
-
-/// A rejection, and the text after its message.
-#[derive(Debug)]
-pub struct Refusal(pub Rejection, pub String);
-
-impl From<Rejection> for Refusal {
-    fn from(rejection: Rejection) -> Self {
-        Self(rejection, String::new())
-    }
-}
-
-impl Rejection {
-    /// A rejection of a request that would be rejected again.
-    #[must_use]
-    pub const fn new(status: Status, message: &'static str) -> Self {
-        Self { status, message, retry_after_ms: 0 }
-    }
-
-    /// A rejection of a request that may be retried after `retry_after_ms`.
-    #[must_use]
-    pub const fn retry_after(status: Status, message: &'static str, retry_after_ms: u64) -> Self {
-        Self { status, message, retry_after_ms }
-    }
-
-    /// A 503 that may be retried in half a second.
-    #[doc(hidden)]
-    pub const fn unavailable(message: &'static str) -> Self {
-        Self::retry_after(Status::Unavailable, message, 500)
-    }
-
-    /// The payload that explains the rejection, for stream `corr_id`.
-    #[must_use]
-    pub fn body(&self, corr_id: u64) -> Bytes {
-        self.body_with(corr_id, "")
-    }
-
-    /// The same with a text after the message.
-    #[must_use]
-    pub fn body_with(&self, corr_id: u64, detail: &str) -> Bytes {
-        let retryable = self.status.retryable();
-        let body = ErrorBody {
-            code: self.status.name().to_owned(),
-            message: [self.message, detail].concat(),
-            retryable,
-            corr_id: corr_id.to_string(),
-            retry_after_ms: retryable.then_some(self.retry_after_ms),
-        };
-        serde_json::to_vec(&body).map(Bytes::from).unwrap_or_default()
-    }
-}
-
-/// The payload of a rejection, as JSON.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ErrorBody {
-    /// [`Status::name`].
-    pub code: String,
-    /// What is wrong, for people.
-    pub message: String,
-    /// Whether the same request may succeed later.
-    pub retryable: bool,
-    /// The stream's id, for tracing.
-    pub corr_id: String,
-    /// Milliseconds to wait before a retry, with 429 and 503.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub retry_after_ms: Option<u64>,
 }

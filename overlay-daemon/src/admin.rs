@@ -11,6 +11,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use overlay_core::readiness::ReadinessReport;
 use overlay_process::http::{self, Limits};
+use overlay_protocol::report::Readyz;
 use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -49,24 +50,6 @@ struct Version {
     version: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     commit: Option<&'static str>,
-}
-
-#[derive(Serialize)]
-struct Readyz<'a> {
-    ready: bool,
-    config: &'a str,
-    peers: &'a str,
-    conditions: Vec<Condition<'a>>,
-    version: &'a str,
-    joined: bool,
-}
-
-#[derive(Serialize)]
-struct Condition<'a> {
-    name: &'a str,
-    ok: bool,
-    reason: &'a str,
-    since_ms: u64,
 }
 
 /// Serves until `cancel` is triggered.
@@ -116,19 +99,10 @@ async fn healthz(State(admin): State<Arc<Admin>>) -> (StatusCode, &'static str) 
 
 /// With the query `joined`, a daemon that has just started also needs a session with each running peer.
 async fn readyz(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> Response {
-    let report = (admin.check_readiness)();
-    let conditions = report.conditions.iter().map(|condition| Condition {
-        name: condition.name,
-        ok: condition.ok,
-        reason: &condition.reason,
-        since_ms: condition.since_ms,
-    });
-    let ready = report.ready;
-    let joined = report.has_joined;
-    let conditions = conditions.collect();
-    let running = admin.running.borrow().clone();
-    let version = env!("CARGO_PKG_VERSION");
-    let body = Json(Readyz { ready, config: &running.config, peers: &running.peers, conditions, version, joined });
+    let ReadinessReport { ready, has_joined: joined, conditions } = (admin.check_readiness)();
+    let RunningConfig { config, peers, .. } = admin.running.borrow().clone();
+    let version = env!("CARGO_PKG_VERSION").to_owned();
+    let body = Json(Readyz { ready, config, peers, conditions, version, joined });
     if ready && (joined || query.as_deref() != Some("joined")) {
         body.into_response()
     } else {

@@ -137,7 +137,7 @@ fn log_change(old: &ReadinessReport, new: &ReadinessReport) {
     let failed = || new.conditions.iter().filter(|condition| !condition.ok);
     let text = failed().map(|c| format!("{}: {}", c.name, c.reason)).collect::<Vec<_>>().join("; ");
     // Scaling takes peers away for a moment. The hub warns of those that stay away.
-    if new.is_stopping() || failed().all(|condition| ["peers", "history"].contains(&condition.name)) {
+    if new.is_stopping() || failed().all(|condition| ["peers", "history"].contains(&&*condition.name)) {
         tracing::info!(failed = text, "not ready");
     } else {
         tracing::warn!(failed = text, "not ready");

@@ -7,15 +7,15 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use indicatif::HumanBytes;
 use overlay_client::{Rejection, Session, SessionError, printable};
-use overlay_core::daemon::Volume;
 use overlay_formats::time::{duration, rfc3339};
 use overlay_process::stdout::write_text;
 use overlay_protocol::control::{self, Operation};
 use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_protocol::identity::TenantId;
+use overlay_protocol::report::{ApplicationReport, CauseReport, Condition, Report, SessionReport};
 use overlay_transport::system::clock::Clock;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
@@ -29,122 +29,6 @@ use super::locate::{Environment, LocateError};
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a report, in bytes.
 const MAX_REPORT: usize = 64 << 20;
-
-/// A daemon's report, as `core/src/daemon/report.rs` builds it. Members that the table does not show are ignored.
-#[derive(Debug, Deserialize)]
-struct Report {
-    daemon: DaemonReport,
-    ready: bool,
-    conditions: Vec<ConditionReport>,
-    current: bool,
-    /// Why the daemon is not current.
-    doubt: Option<CauseReport>,
-    /// Why it has throttled publishers in the last 30 s. The reason is `links` or `mesh`.
-    throttling: Option<CauseReport>,
-    peers: Vec<PeerReport>,
-    #[serde(default)]
-    applications: Vec<ApplicationReport>,
-    sessions: Vec<SessionReport>,
-    messages: MessagesReport,
-    #[serde(default)]
-    objects: overlay_core::objects::ObjectStats,
-    #[serde(default)]
-    values: overlay_protocol::values::ValueStats,
-}
-
-#[derive(Debug, Deserialize)]
-struct DaemonReport {
-    name: String,
-    identity: String,
-    incarnation: String,
-    version: String,
-    certificate_expires_ms: Option<u64>,
-    token_expires_ms: Option<u64>,
-}
-
-#[derive(Debug, Deserialize)]
-struct ConditionReport {
-    name: String,
-    ok: bool,
-    reason: Option<String>,
-}
-
-/// Why, and for how long, the daemon is not current or throttles its publishers.
-#[derive(Debug, Deserialize)]
-struct CauseReport {
-    reason: String,
-    detail: String,
-    for_ms: u64,
-}
-
-impl CauseReport {
-    fn text(&self) -> String {
-        format!("for {} ({}): {}", age(self.for_ms), printable(&self.reason), printable(&self.detail))
-    }
-}
-
-/// A configured peer.
-#[derive(Debug, Deserialize)]
-struct PeerReport {
-    name: String,
-    address: String,
-    /// Whether messages can be exchanged.
-    ready: bool,
-    problem: Option<String>,
-}
-
-#[derive(Debug, Deserialize)]
-struct ApplicationReport {
-    name: String,
-    /// The requests a second that are reserved for the application.
-    rps: u32,
-    /// How many of its requests were admitted.
-    requests: u64,
-    rejected: u64,
-}
-
-#[derive(Debug, Deserialize)]
-struct SessionReport {
-    id: u64,
-    /// `peer`, `client`, `local`, or `transfer` for a peer's session for objects.
-    kind: String,
-    /// The configured name of the peer.
-    peer: Option<String>,
-    /// The name of a daemon that is not configured as a peer.
-    daemon: Option<String>,
-    application: Option<String>,
-    /// The address from which the session was dialed, if this daemon accepted it.
-    address: Option<String>,
-    published: Volume,
-    /// What the session has published in the last 30 to 60 s.
-    recently_published: Volume,
-    /// A SPIFFE id, or `local`.
-    identity: String,
-    /// `idle`, `handshake`, `active`, `backoff` or `closed`.
-    state: String,
-    /// `in` or `out`.
-    direction: String,
-    /// `tcp+tls`, `quic`, `tor` or `unix`.
-    transport: String,
-    /// The key exchange: `hybrid`, `classical` or `none`.
-    group: String,
-    age_ms: u64,
-    /// The time since the last frame in either direction.
-    idle_ms: u64,
-    queued_frames: u64,
-    streams: u64,
-    /// The age of the message that the session's slowest subscription gets next.
-    lag_ms: u64,
-}
-
-/// The messages that the daemon keeps, for subscribers and peers that lack them.
-#[derive(Debug, Deserialize)]
-struct MessagesReport {
-    held: u64,
-    bytes: u64,
-    /// How far back a subscriber can begin without a gap, while the daemon is current.
-    history_ms: u64,
-}
 
 pub(super) async fn run(args: StatusArgs) -> Result<(), CliError> {
     let (client, token_file) = match (connect_local(&args.local).await, Environment::of_process().url) {
@@ -171,7 +55,7 @@ async fn through_sidecar(args: StatusArgs) -> Result<(), CliError> {
     let incarnation = client.open_session().await?.daemon().map(String::from);
     let text = match args.output {
         StatusFormat::Json => {
-            format!("{}\n", serde_json::json!({ "format": 1, "daemon": { "incarnation": incarnation } }))
+            format!("{}\n", serde_json::json!({ "format": Report::FORMAT, "daemon": { "incarnation": incarnation } }))
         }
         StatusFormat::Table => format!(
             "The sidecar reaches a daemon (incarnation {}). Only a daemon's own socket gives its report:\n  \
@@ -261,7 +145,7 @@ fn table(report: &Report, unix_ms: u64) -> String {
     }
     let _ = writeln!(out, "  current      {}", currency(report));
     if let Some(cause) = &report.throttling {
-        let _ = writeln!(out, "  throttling   {}", cause.text());
+        let _ = writeln!(out, "  throttling   {}", cause_text(cause));
     }
     let _ = writeln!(out, "  messages     {} kept, {}", messages.held, HumanBytes(messages.bytes));
     let _ = writeln!(out, "  history      {}, for subscribers that begin earlier or resume", age(messages.history_ms));
@@ -293,7 +177,7 @@ fn table(report: &Report, unix_ms: u64) -> String {
     }
 
     if !report.applications.is_empty() {
-        let rows = report.applications.iter().map(|ApplicationReport { name, rps, requests, rejected }| {
+        let rows = report.applications.iter().map(|ApplicationReport { name, rps, requests, rejected, .. }| {
             let sessions = report.sessions.iter().filter(|session| session.application.as_ref() == Some(name)).count();
             vec![name.clone(), sessions.to_string(), format!("{rps}/s"), requests.to_string(), rejected.to_string()]
         });
@@ -363,15 +247,13 @@ fn clients(out: &mut String, sessions: &[SessionReport]) {
 }
 
 /// Rewords a condition for people. The report keeps its released names and reasons, which scripts read.
-fn condition_row(condition: &ConditionReport) -> Vec<String> {
+fn condition_row(condition: &Condition) -> Vec<String> {
     let name = if condition.name == "draining" { "not-draining" } else { &condition.name };
     let ok = if condition.ok { "yes" } else { "no" };
-    let mut reason = condition.reason.clone().unwrap_or_default();
-    if name == "peers"
-        && let Some((connected, rest)) = reason.split_once(" of at least ")
-    {
-        reason = format!("{connected} connected, {}", rest.replacen("peers", "needed", 1));
-    }
+    let reason = match condition.peers {
+        Some(count) => format!("{} connected, {} needed{}", count.connected, count.needed, count.effect()),
+        None => condition.reason.clone(),
+    };
     vec![name.to_owned(), ok.to_owned(), reason]
 }
 
@@ -388,8 +270,12 @@ fn currency(report: &Report) -> String {
     match (report.current, &report.doubt) {
         (true, _) => "yes".to_owned(),
         (false, None) => "no".to_owned(),
-        (false, Some(cause)) => format!("no, {}", cause.text()),
+        (false, Some(cause)) => format!("no, {}", cause_text(cause)),
     }
+}
+
+fn cause_text(cause: &CauseReport) -> String {
+    format!("for {} ({}): {}", age(cause.for_ms), printable(&cause.reason), printable(&cause.detail))
 }
 
 /// Says when a credential expires or has expired.

@@ -19,22 +19,10 @@
 //! ```
 
 use overlay_protocol::config::Readiness;
+use overlay_protocol::report::{Condition, PeerCount};
 use overlay_protocol::time::{Millis, Time};
 
-/// One condition of readiness.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Condition {
-    /// The name, from a closed set: `listeners`, `peers` and so on.
-    pub name: &'static str,
-    /// Whether the condition holds.
-    pub ok: bool,
-    /// Why it does not hold, or details, for people.
-    pub reason: String,
-    /// When it last changed, in milliseconds since 1970.
-    pub since_ms: u64,
-}
-
-/// The answer of `/readyz`.
+/// Whether the daemon is ready, and why not.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReadinessReport {
     /// Whether every condition holds.
@@ -230,7 +218,7 @@ impl ReadinessTracker {
                 !self.queues.is_unready && !self.memory.is_unready,
                 format!("{queues_percent}% full, {memory_percent}% of memory used"),
             ),
-            detailed("peers", has_peers, peers_reason(observed, min_peers)),
+            peers(has_peers, observed, min_peers),
             condition(
                 "history",
                 !observed.is_starting,
@@ -254,10 +242,11 @@ impl ReadinessTracker {
     }
 }
 
-fn peers_reason(observed: &Observations, min_peers: u32) -> String {
-    let lacks_all = observed.has_configured_peers && observed.ready_peers == 0;
-    let effect = if lacks_all { ". Nothing can be published until there is one" } else { "" };
-    format!("{} of at least {min_peers} peers{effect}", observed.ready_peers)
+fn peers(ok: bool, observed: &Observations, needed: u32) -> Condition {
+    let connected = observed.ready_peers;
+    let count = PeerCount { connected, needed, lacks_all: observed.has_configured_peers && connected == 0 };
+    let reason = format!("{connected} of at least {needed} peers{}", count.effect());
+    Condition { peers: Some(count), ..detailed("peers", ok, reason) }
 }
 
 fn transport(observed: &Observations) -> Condition {
@@ -272,7 +261,7 @@ fn condition(name: &'static str, ok: bool, reason: &str) -> Condition {
 }
 
 fn detailed(name: &'static str, ok: bool, reason: String) -> Condition {
-    Condition { name, ok, reason, since_ms: 0 }
+    Condition { name: name.into(), ok, reason, since_ms: 0, peers: None }
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@
 //! | [`freshness`], [`doubt`], [`session`] | one session: its pings, whether its client is current, and its streams |
 //! | [`topology`] | which daemons are peers |
 //! | [`values`] | the entries of the key-value store, and their records |
+//! | [`report`] | what a daemon says about itself |
 //! | [`client`] | the state machines of clients |
 
 pub mod time;
@@ -50,4 +51,5 @@ pub mod doubt;
 pub mod session;
 pub mod topology;
 pub mod values;
+pub mod report;
 pub mod client;

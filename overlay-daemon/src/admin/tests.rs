@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use overlay_core::readiness::Condition;
+use overlay_protocol::report::Condition;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -94,7 +94,13 @@ async fn a2_only_four_paths_exist() {
 #[tokio::test]
 async fn readyz_shows_the_report() {
     let server = start().await;
-    let condition = |name, ok, reason: &str| Condition { name, ok, reason: reason.into(), since_ms: 7 };
+    let condition = |name: &'static str, ok, reason: &str| Condition {
+        name: name.into(),
+        ok,
+        reason: reason.into(),
+        since_ms: 7,
+        peers: None,
+    };
     let peers = "0 of 2 peers";
     server.report.send_replace(ReadinessReport {
         ready: false,

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use overlay_core::daemon::{ConnectionProblem, CredentialExpiry, NewSession, SessionId};
-use overlay_core::objects::{Command, Naming, ObjectStats};
+use overlay_core::objects::{Command, Naming};
 use overlay_core::readiness::{ReadinessReport, Shedding};
 use overlay_protocol::config::{DaemonConfig, PeerIndex, PeerTable};
 use overlay_protocol::frame::Frame;
 use overlay_protocol::grant::{Grant, PeerToken, TokenKey};
 use overlay_protocol::rejection::Rejection;
+use overlay_protocol::report::ObjectStats;
 use overlay_protocol::status::Status;
 use overlay_shared_state::{CountedBytes, ReadControl};
 use overlay_transport::credentials::KeyExchangeGroup;

@@ -1,6 +1,7 @@
 //! Metrics of objects.
 
-use overlay_core::objects::ObjectStats;
+use overlay_protocol::report::ObjectStats;
+
 use prometheus::{Error, IntCounter, IntGauge};
 
 use super::registry::MetricsRegistry;

@@ -9,10 +9,11 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use overlay_core::objects::{Disk, Engine, Event, ObjectStats, Outcome};
+use overlay_core::objects::{Disk, Engine, Event, Outcome};
 use overlay_protocol::config::DaemonConfig;
 use overlay_protocol::identity::Incarnation;
 use overlay_protocol::object::ONLY_COPIES_LOG_TARGET;
+use overlay_protocol::report::ObjectStats;
 use overlay_transport::system::clock::Clock;
 use rustix::io::Errno;
 use tokio::sync::mpsc;

@@ -1,23 +1,24 @@
 use overlay_client::testing::connected;
 use overlay_protocol::rejection;
+use overlay_protocol::report::{PeerCount, Volume};
 use overlay_protocol::status::Status;
 
 use super::*;
 
-const REPORT: &str = r#"{"daemon":{"name":"mesh-0","identity":"spiffe://overlay.local/ns/default/overlaynode/mesh",
+const REPORT: &str = r#"{"format":1,"memory":{"used":1,"limit":2},"daemon":{"name":"mesh-0","identity":"spiffe://overlay.local/ns/default/overlaynode/mesh",
     "incarnation":"0000000000000007","version":"0.11.0","later":1,"certificate_expires_ms":1700007200000,"token_expires_ms":1699999940000},"ready":false,
-    "current":true,"doubt":null,"peers":[{"name":"mesh-1","address":"a:1","ready":true,"problem":null},{"name":"mesh-2","address":"b:1","ready":false,
-    "problem":"cannot connect to b:1"},{"name":"mesh-3","address":"c:1","ready":false,"problem":null}],
+    "current":true,"doubt":null,"peers":[{"name":"mesh-1","address":"a:1","identity":"","ready":true,"problem":null},{"name":"mesh-2","address":"b:1","identity":"","ready":false,
+    "problem":"cannot connect to b:1"},{"name":"mesh-3","address":"c:1","identity":"","ready":false,"problem":null}],
     "conditions":[{"name":"listeners","ok":true,"reason":""},{"name":"peers","ok":false,"reason":"1 of 2"}],
     "sessions":[{"id":4,"kind":"peer","peer":"mesh-1","identity":"spiffe://overlay.local/ns/default/overlaynode/mesh",
     "published":{"messages":0,"bytes":0},"recently_published":{"messages":0,"bytes":0},
-    "state":"active","direction":"out","transport":"tcp+tls","group":"hybrid","age_ms":61000,"idle_ms":900,"queued_frames":0,"streams":2,"lag_ms":0},
+    "state":"active","direction":"out","transport":"tcp+tls","group":"hybrid","age_ms":61000,"idle_ms":900,"queued_bytes":0,"queued_frames":0,"streams":2,"lag_ms":0},
     {"id":5,"kind":"client","peer":null,"daemon":"far","identity":"spiffe://overlay.local/ns/default/overlaynode/mesh",
     "published":{"messages":0,"bytes":0},"recently_published":{"messages":0,"bytes":0},
-    "state":"active","direction":"in","transport":"quic","group":"hybrid","age_ms":61000,"idle_ms":900,"queued_frames":0,"streams":0,"lag_ms":0},
+    "state":"active","direction":"in","transport":"quic","group":"hybrid","age_ms":61000,"idle_ms":900,"queued_bytes":0,"queued_frames":0,"streams":0,"lag_ms":0},
     {"id":9,"kind":"local","peer":null,"identity":"local","state":"active","direction":"in","transport":"unix","group":"none",
     "published":{"messages":0,"bytes":0},"recently_published":{"messages":0,"bytes":0},
-    "age_ms":7,"idle_ms":0,"queued_frames":1,"streams":1,"lag_ms":3000}],"messages":{"held":3,"bytes":1536,"history_ms":192000}}"#;
+    "age_ms":7,"idle_ms":0,"queued_bytes":0,"queued_frames":1,"streams":1,"lag_ms":3000}],"messages":{"held":3,"bytes":1536,"history_ms":192000}}"#;
 
 #[test]
 fn a_report_becomes_a_table() {
@@ -76,13 +77,31 @@ fn the_table_says_why_publishers_are_throttled() {
 
 #[test]
 fn a_healthy_daemon_reads_as_healthy() {
-    let row = |name: &str, reason: &str| {
-        condition_row(&ConditionReport { name: name.into(), ok: true, reason: Some(reason.into()) })
-    };
-    assert_eq!(row("draining", ""), ["not-draining", "yes", ""]);
-    assert_eq!(row("peers", "2 of at least 1 peers"), ["peers", "yes", "2 connected, 1 needed"]);
+    let draining = Condition { name: "draining".into(), ok: true, ..Condition::default() };
+    assert_eq!(condition_row(&draining), ["not-draining", "yes", ""]);
     let stats = overlay_protocol::values::ValueStats { values: 1, bytes: 1, ..Default::default() };
     assert!(values(stats, 0).unwrap().starts_with("1 key and "));
+}
+
+#[test]
+fn the_row_of_the_peers_does_not_depend_on_the_wording() {
+    for (connected, expected) in
+        [(2, "2 connected, 1 needed"), (0, "0 connected, 1 needed. Nothing can be published until there is one")]
+    {
+        let peers = Some(PeerCount { connected, needed: 1, lacks_all: connected == 0 });
+        for reason in ["reworded", "7 of at least 9 peers"] {
+            let condition = Condition { name: "peers".into(), reason: reason.into(), peers, ..Condition::default() };
+            assert_eq!(condition_row(&condition), ["peers", "no", expected]);
+        }
+    }
+}
+
+#[test]
+fn the_report_of_the_last_release_is_read_and_written_without_a_change() {
+    let recorded = include_str!("../../../../tests/fixtures/releases/0.12.0/status.json");
+    let report: Report = serde_json::from_str(recorded).unwrap();
+    assert!(table(&report, 0).contains("2 of at least 1 peers"));
+    assert_eq!(serde_json::to_value(&report).unwrap(), serde_json::from_str::<serde_json::Value>(recorded).unwrap());
 }
 
 #[test]

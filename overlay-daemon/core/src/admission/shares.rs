@@ -19,13 +19,13 @@ use overlay_protocol::config::{Application, DaemonConfig};
 use overlay_protocol::grant::Principal;
 use overlay_protocol::identity::SpiffeId;
 use overlay_protocol::rejection::Rejection;
+use overlay_protocol::report::Volume;
 use overlay_protocol::status::{Reason, Setting, Status};
 use overlay_protocol::time::Millis;
 use overlay_protocol::token_bucket::TokenBucket;
 
 use super::quota::{Quota, RETRY_SOON_MS, Scope, Stalls};
 use super::throttle::Usages;
-use super::volume::Volume;
 
 /// Borrowing is allowed only while the daemon's *utilization* is below this. That is the higher of two percentages: the
 /// slots that are taken, and the fill of the least full outbox of a peer.

@@ -1,29 +1,9 @@
 //! Counts what clients publish, so that an administrator can find the sender of a flood. Nothing here affects messages.
 
+use overlay_protocol::report::Volume;
 use overlay_protocol::time::Millis;
-use serde::{Deserialize, Serialize};
 
 const PERIOD_MS: u64 = 30_000;
-
-/// An amount of messages. Bytes fill the network, and many small messages fill the gossip cap.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Volume {
-    /// The size of their payloads.
-    pub bytes: u64,
-    /// Their number.
-    pub messages: u64,
-}
-
-impl Volume {
-    pub(crate) fn add_message(&mut self, size: u32) {
-        self.bytes += u64::from(size);
-        self.messages += 1;
-    }
-
-    fn since(self, earlier: Self) -> Self {
-        Self { bytes: self.bytes - earlier.bytes, messages: self.messages - earlier.messages }
-    }
-}
 
 /// What one session has published. By totals alone, an old and quiet session would outrank a new flood.
 #[derive(Clone, Copy, Debug, Default)]

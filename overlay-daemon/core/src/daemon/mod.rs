@@ -129,7 +129,6 @@ use self::streams::tables::Streams;
 use self::streams::token_expiry::KEY_REMOVED;
 pub use crate::admission::shares::ApplicationStats;
 pub use crate::admission::throttle::throttling_advice;
-pub use crate::admission::volume::Volume;
 use crate::memory::{HistoryMemory, OtherUsage, max_history_bytes};
 use crate::objects::{Event, Naming};
 use crate::readiness::{ReadinessReport, Shedding};

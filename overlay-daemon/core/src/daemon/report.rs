@@ -1,4 +1,4 @@
-//! Builds the JSON report that `overlay-daemon status` shows. Unlike the metrics, it identifies each peer and client.
+//! Builds the [`Report`] that `overlay-daemon status` shows.
 //!
 //! The public methods are not for the report alone: the hub reads them to update the Prometheus metrics.
 
@@ -6,10 +6,12 @@ use bytes::Bytes;
 use overlay_protocol::config::{Peer, PeerIndex};
 use overlay_protocol::control;
 use overlay_protocol::grant::Principal;
+use overlay_protocol::report::{
+    ApplicationReport, CauseReport, DaemonReport, MemoryReport, MessagesReport, PeerReport, Report, SessionReport,
+};
 use overlay_protocol::session::Role;
 use overlay_protocol::time::Millis;
 use overlay_protocol::transport::Transport;
-use serde_json::json;
 
 use super::Daemon;
 use super::members::Overload;
@@ -20,47 +22,44 @@ use crate::admission::throttle::throttling_advice;
 use crate::gossip::DaemonDoubt;
 use crate::members::Trouble;
 
-/// The version of the report. New members don't change it.
-const REPORT_FORMAT: u32 = 1;
-
 impl Daemon {
     /// The JSON object that answers the admin protocol's `sessions`.
     pub(super) fn report(&self, now: Millis) -> Bytes {
-        let sessions: Vec<_> = self.cx.sessions.iter().map(|(id, state)| self.session_report(id, state, now)).collect();
-        let conditions = self.observed.readiness.conditions.iter();
-        let conditions: Vec<_> = conditions
-            .map(|c| json!({"name": c.name, "ok": c.ok, "reason": c.reason, "since_ms": c.since_ms}))
-            .collect();
-        let (messages, bytes) = self.cx.gossip.logged_size();
-        let doubt = self.cx.gossip.doubt();
-        control::json(&json!({
-            "format": REPORT_FORMAT,
-            "daemon": {
-                "name": self.cx.hello.name,
-                "identity": self.cx.identity,
-                "incarnation": self.cx.hello.incarnation,
-                "version": env!("CARGO_PKG_VERSION"),
-                "certificate_expires_ms": self.observed.expiry.map(|expiry| expiry.certificate),
-                "token_expires_ms": self.observed.expiry.and_then(|expiry| expiry.token),
-            },
-            "ready": self.observed.readiness.ready,
-            "conditions": conditions,
-            "current": doubt.is_none(),
-            "doubt": doubt.map(|DaemonDoubt { cause, since }| {
-                json!({"reason": cause.label(), "detail": cause.detail(), "for_ms": now.since(since)})
-            }),
-            "throttling": self.members.throttling().map(|episode| {
-                let detail = throttling_advice(episode.bottleneck);
-                json!({"reason": episode.bottleneck.label(), "detail": detail, "for_ms": now.since(episode.since)})
-            }),
-            "peers": self.peer_reports(),
-            "applications": self.application_reports(),
-            "sessions": sessions,
-            "messages": {"held": messages, "bytes": bytes, "history_ms": self.cx.gossip.history_ms(now)},
-            "objects": self.streams.objects.stats,
-            "values": self.value_stats(),
-            "memory": {"used": self.memory_used(), "limit": self.cx.config.overlay.memory_bytes},
-        }))
+        let daemon = DaemonReport {
+            name: self.cx.hello.name.clone(),
+            identity: self.cx.identity.to_string(),
+            incarnation: self.cx.hello.incarnation.into(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            certificate_expires_ms: self.observed.expiry.map(|expiry| expiry.certificate),
+            token_expires_ms: self.observed.expiry.and_then(|expiry| expiry.token),
+        };
+        let doubt = self.cx.gossip.doubt().map(|DaemonDoubt { cause, since }| CauseReport {
+            reason: cause.label().to_owned(),
+            detail: cause.detail().to_owned(),
+            for_ms: now.since(since),
+        });
+        let throttling = self.members.throttling().map(|episode| CauseReport {
+            reason: episode.bottleneck.label().to_owned(),
+            detail: throttling_advice(episode.bottleneck).to_owned(),
+            for_ms: now.since(episode.since),
+        });
+        let (held, bytes) = self.cx.gossip.logged_size();
+        control::json(&Report {
+            format: Report::FORMAT,
+            daemon,
+            ready: self.observed.readiness.ready,
+            conditions: self.observed.readiness.conditions.clone(),
+            current: doubt.is_none(),
+            doubt,
+            throttling,
+            peers: self.peer_reports(),
+            applications: self.application_reports(),
+            sessions: self.cx.sessions.iter().map(|(id, state)| self.session_report(id, state, now)).collect(),
+            messages: MessagesReport { held, bytes, history_ms: self.cx.gossip.history_ms(now) },
+            objects: self.streams.objects.stats,
+            values: self.value_stats(),
+            memory: MemoryReport { used: self.memory_used(), limit: self.cx.config.overlay.memory_bytes },
+        })
     }
 
     /// The JSON object that answers the admin protocol's `members`.
@@ -97,37 +96,33 @@ impl Daemon {
         self.cx.sessions.application_stats()
     }
 
-    fn application_reports(&self) -> Vec<serde_json::Value> {
-        let report = |ApplicationStats { name, rps, requests, published, rejected }: &ApplicationStats| {
-            // `rejected` has one counter for each reason. `rps` is the reserved rate of requests, not a measured one.
-            let rejected: u64 = rejected.iter().sum();
+    fn application_reports(&self) -> Vec<ApplicationReport> {
+        let report = |stats: &ApplicationStats| {
             // The entry without a name is that of the unnamed clients. They are no application, so it is left out.
-            Some(json!({
-                "name": name.as_ref()?,
-                "rps": rps,
-                "requests": requests,
-                "rejected": rejected,
-                "published": published,
-            }))
+            let name = stats.name.as_ref()?;
+            Some(ApplicationReport {
+                name: name.to_string(),
+                rps: stats.rps,
+                requests: stats.requests,
+                rejected: stats.rejected.iter().sum(),
+                published: stats.published,
+            })
         };
         self.application_stats().filter_map(report).collect()
     }
 
-    fn peer_reports(&self) -> Vec<serde_json::Value> {
-        let report = |(index, peer): (PeerIndex, &Peer)| {
-            json!({
-                "name": peer.name,
-                "address": peer.address,
-                "identity": peer.identity,
-                // Whether messages can be exchanged with the peer. A session alone is not enough.
-                "ready": self.cx.is_peer_ready(index),
-                "problem": self.peering.health.problem(index).map(ToString::to_string),
-            })
+    fn peer_reports(&self) -> Vec<PeerReport> {
+        let report = |(index, peer): (PeerIndex, &Peer)| PeerReport {
+            name: peer.name.clone(),
+            address: peer.address.clone(),
+            identity: peer.identity.to_string(),
+            ready: self.cx.is_peer_ready(index),
+            problem: self.peering.health.problem(index).map(ToString::to_string),
         };
         self.cx.peers.iter().map(report).collect()
     }
 
-    fn session_report(&self, id: SessionId, state: &SessionState, now: Millis) -> serde_json::Value {
+    fn session_report(&self, id: SessionId, state: &SessionState, now: Millis) -> SessionReport {
         let (kind, peer) = match (&state.kind, &state.principal) {
             (SessionKind::Peer(peer), _) => {
                 // A peer has no index once its entry in the peers file was removed or replaced. The name that the
@@ -139,30 +134,29 @@ impl Daemon {
             (SessionKind::Client, Principal::Local) => ("local", None),
             (SessionKind::Client, Principal::Certificate(_)) => ("client", None),
         };
-        let age_ms = state.protocol.age_ms(now);
-        let idle_ms = state.protocol.idle_ms(now);
+        let direction = if state.protocol.role() == Role::Dialer { "out" } else { "in" };
         let (queued_frames, queued_bytes) = self.cx.sessions.queued(id);
-        json!({
-            "id": id.0,
-            "kind": kind,
-            "peer": peer,
-            "daemon": state.unknown_daemon.as_ref().map(|daemon| &daemon.name),
-            "application": self.cx.sessions.application(id),
-            "identity": state.principal.to_string(),
-            "address": state.address,
-            "published": state.published.total(),
-            "recently_published": state.published.recent(now),
-            "state": state.protocol.state().label(),
-            "direction": if state.protocol.role() == Role::Dialer { "out" } else { "in" },
-            "transport": Transport::label_of(state.transport),
-            "group": state.key_exchange,
-            "age_ms": age_ms,
-            "idle_ms": idle_ms,
-            "queued_frames": queued_frames,
-            "queued_bytes": queued_bytes,
-            "streams": state.protocol.streams().count(),
-            "lag_ms": self.lag_ms(state, now),
-        })
+        SessionReport {
+            id: id.0,
+            kind: kind.to_owned(),
+            peer: peer.map(str::to_owned),
+            daemon: state.unknown_daemon.as_ref().map(|daemon| daemon.name.clone()),
+            application: self.cx.sessions.application(id).map(ToString::to_string),
+            identity: state.principal.to_string(),
+            address: state.address.map(|address| address.to_string()),
+            published: state.published.total(),
+            recently_published: state.published.recent(now),
+            state: state.protocol.state().label().to_owned(),
+            direction: direction.to_owned(),
+            transport: Transport::label_of(state.transport).to_owned(),
+            group: state.key_exchange.to_owned(),
+            age_ms: state.protocol.age_ms(now),
+            idle_ms: state.protocol.idle_ms(now),
+            queued_frames,
+            queued_bytes,
+            streams: state.protocol.streams().count(),
+            lag_ms: self.lag_ms(state, now),
+        }
     }
 
     /// The age of the oldest message that any subscription of the session has yet to read, in milliseconds.

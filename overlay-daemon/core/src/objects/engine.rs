@@ -5,6 +5,7 @@ use bytes::Bytes;
 use overlay_protocol::config::ObjectLimits;
 use overlay_protocol::identity::{Incarnation, TenantId};
 use overlay_protocol::object::{CensusId, ObjectRecord, Subject};
+use overlay_protocol::report::ObjectStats;
 use overlay_protocol::time::{Millis, Time};
 
 use super::context::Context;
@@ -15,7 +16,7 @@ use super::copies::{Copies, Disk, LaterFormat};
 use super::discovery::bulk_census::{BulkCensuses, ObjectList};
 use super::discovery::census::{Censuses, OwnAnswer, Question};
 use super::discovery::search::Search;
-use super::model::events::{Command, Event, Naming, ObjectStats, Peers, Purpose, StreamId, Warning};
+use super::model::events::{Command, Event, Naming, Peers, Purpose, StreamId, Warning};
 use super::model::key::ObjectKey;
 use super::pass_through::PassThroughs;
 use super::requests::open_requests::OpenRequests;

@@ -39,7 +39,7 @@ mod engine;
 
 pub use copies::{Disk, LaterFormat};
 pub use engine::{Engine, Outcome};
-pub use model::events::{Command, Event, Naming, ObjectStats, Peers, Purpose, StreamId, Warning};
+pub use model::events::{Command, Event, Naming, Peers, Purpose, StreamId, Warning};
 pub(crate) use model::pieces::to_ranges;
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
 //! The shell needs figures for its metrics and its memory budget, and must know when a drain may end. They are computed
 //! from the copies each time, so that no counter can drift from the truth.
 
+use overlay_protocol::report::ObjectStats;
+
 use super::context::Context;
 use super::copies::LocalCopy;
 use super::copies::role::Role;
-use super::model::events::ObjectStats;
 use super::model::key::ObjectKey;
 use super::requests::open_requests::OpenRequests;
 use super::retention::keepers;

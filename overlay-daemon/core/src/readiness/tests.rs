@@ -8,8 +8,8 @@ fn at(ms: u64) -> Time {
     Time { now: Millis(ms), unix_ms: 1_000_000 + ms }
 }
 
-fn missing(report: &ReadinessReport) -> Vec<&'static str> {
-    report.conditions.iter().filter(|c| !c.ok).map(|c| c.name).collect()
+fn missing(report: &ReadinessReport) -> Vec<&str> {
+    report.conditions.iter().filter(|c| !c.ok).map(|c| &*c.name).collect()
 }
 
 /// I-6: any condition that fails makes the daemon unready.

@@ -11,6 +11,7 @@ use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_protocol::identity::Incarnation;
 use overlay_protocol::message::MessageId;
 use overlay_protocol::record::Record;
+use overlay_protocol::report::Condition;
 use overlay_protocol::transport::Transport;
 
 use super::clock::Clock;
@@ -21,7 +22,7 @@ use super::network::{Host, Input, Network, Socket};
 use super::process_set::ProcessSet;
 use super::refusals::Refusals;
 use crate::daemon::{Daemon, NewSession, Output, SessionId};
-use crate::readiness::{Condition, Observations, ReadinessReport, ReadinessTracker, Shedding};
+use crate::readiness::{Observations, ReadinessReport, ReadinessTracker, Shedding};
 
 /// A busy daemon updates its readiness this often.
 const HEARTBEAT_MS: u64 = 200;
@@ -237,7 +238,8 @@ impl SimulatedDaemon {
             return;
         }
         let since_ms = self.clock.at(now).unix_ms;
-        let draining = Condition { name: "draining", ok: false, reason: "it is stopping".into(), since_ms };
+        let draining =
+            Condition { name: "draining".into(), ok: false, reason: "it is stopping".into(), since_ms, peers: None };
         let report = ReadinessReport { ready: false, has_joined: false, conditions: vec![draining] };
         self.core.handle_readiness(report, Shedding::Off);
         self.stage = Stage::Unready { drains_at: now + self.drain.delay_ms };

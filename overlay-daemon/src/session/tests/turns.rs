@@ -52,11 +52,12 @@ async fn a_daemon_whose_hub_is_silent_is_not_ready() {
         clock: daemon.context.clock,
     };
     let monitor = ReadinessMonitor::new(sources, daemon.readiness.clone(), Arc::clone(&daemon.context.metrics));
-    let failed = || monitor.check().conditions.iter().find(|condition| !condition.ok).map(|condition| condition.name);
+    let failed =
+        || monitor.check().conditions.into_iter().find(|condition| !condition.ok).map(|condition| condition.name);
     daemon.heartbeat.changed().await.unwrap();
     daemon.tasks.shutdown().await;
     advance(Duration::from_millis(1_999)).await;
     assert_eq!(failed(), None);
     advance(Duration::from_millis(1)).await;
-    assert_eq!(failed(), Some("bus"));
+    assert_eq!(failed().as_deref(), Some("bus"));
 }

@@ -13,6 +13,7 @@ use overlay_protocol::grant::{Action, Grant};
 use overlay_protocol::identity::TenantId;
 use overlay_protocol::object::ObjectRecord;
 use overlay_protocol::rejection::Rejection;
+use overlay_protocol::report::ObjectStats;
 use overlay_protocol::status::{Reason, Status};
 use overlay_protocol::time::Time;
 
@@ -23,7 +24,7 @@ use crate::daemon::model::request::{KEEPS_STREAM, Turn};
 use crate::daemon::state::session_state::StreamKind;
 use crate::daemon::state::sessions::PARTIAL;
 use crate::daemon::streams::object_queue::{MAX_WAITING_BYTES, stream_id};
-use crate::objects::{Command, Event, ObjectStats, Purpose};
+use crate::objects::{Command, Event, Purpose};
 
 impl Daemon {
     /// Takes the next events for the object engine. Events count in the memory budget until they are taken.

@@ -8,9 +8,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use overlay_protocol::report::ObjectStats;
+
 use crate::daemon::model::events::SessionId;
 use crate::memory::FRAME_BYTES;
-use crate::objects::{Event, ObjectStats, Peers, StreamId};
+use crate::objects::{Event, Peers, StreamId};
 
 /// The most bytes that a session may have in this queue, or in its outbox. A session that respects the flow control
 /// windows stays below this limit. A session that exceeds it is closed.

@@ -1,5 +1,7 @@
 //! What a publisher is charged, and what the daemon reports about it.
 
+use overlay_protocol::report::Volume;
+
 use super::*;
 
 const LARGE: usize = 70_000;

@@ -186,8 +186,10 @@ fn an_object_that_waits_for_its_second_copy_is_overload_only_without_progress() 
     let mut sim = with_one_slot();
     put(&mut sim);
     for sent_bytes in 1..10 {
-        sim.daemons[0]
-            .handle_object_commands(Vec::new(), crate::objects::ObjectStats { sent_bytes, ..Default::default() });
+        sim.daemons[0].handle_object_commands(
+            Vec::new(),
+            overlay_protocol::report::ObjectStats { sent_bytes, ..Default::default() },
+        );
         sim.run(500);
         assert_eq!((in_flight(&sim), sim.daemons[0].queue_utilization()), (1, 0));
     }

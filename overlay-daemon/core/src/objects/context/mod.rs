@@ -15,12 +15,13 @@ use overlay_protocol::config::ObjectLimits;
 use overlay_protocol::identity::TenantId;
 use overlay_protocol::object::{Description, Need, TTL_MS};
 use overlay_protocol::rejection::Rejection;
+use overlay_protocol::report::ObjectStats;
 use overlay_protocol::time::Time;
 
 use self::named::NamedObjects;
 use self::peer_streams::PeerStreams;
 use self::removal::Removals;
-use super::model::events::{ObjectStats, Peers, Warning};
+use super::model::events::{Peers, Warning};
 use super::model::key::ObjectKey;
 
 /// How far another daemon's clock may be ahead. A later time is not believed, since it could block a name for good.

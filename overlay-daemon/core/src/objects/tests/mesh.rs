@@ -11,13 +11,14 @@ use overlay_protocol::control::Put;
 use overlay_protocol::frame::CHUNK_BYTES;
 use overlay_protocol::identity::{Incarnation, TenantId};
 use overlay_protocol::object::{ObjectName, ObjectRecord, Offer, WINDOW_PIECES};
+use overlay_protocol::report::ObjectStats;
 use overlay_protocol::time::{Millis, Time};
 use overlay_protocol::topology;
 
 use super::memory_disk::MemoryDisk;
 use crate::failure_domain::{Exclusions, Proximity};
 use crate::objects::model::key::ObjectKey;
-use crate::objects::{Command, Disk, Engine, Event, ObjectStats, Peers, Purpose, StreamId};
+use crate::objects::{Command, Disk, Engine, Event, Peers, Purpose, StreamId};
 
 pub(super) const LIMITS: ObjectLimits = ObjectLimits {
     pieces_in_flight: 32,

@@ -4,9 +4,9 @@
 //! The simulator has neither objects nor read buffers. It reports their memory to the daemons, as the real shell does.
 
 use overlay_protocol::config::{DaemonConfig, Values};
+use overlay_protocol::report::ObjectStats;
 
 use super::scene::{Scene, Shape, deletion, draft};
-use crate::objects::ObjectStats;
 use crate::seeds::for_each_seed;
 use crate::simulator::network::Host;
 use crate::simulator::random::Random;

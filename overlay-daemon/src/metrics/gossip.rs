@@ -5,6 +5,7 @@ use std::time::Duration;
 use overlay_core::daemon::{GossipFrames, Overload};
 use overlay_core::gossip::{Bottleneck, GossipStats};
 use overlay_protocol::counts::Cause;
+use overlay_protocol::report::metric_names;
 use prometheus::{Error, Gauge, IntCounter, IntGauge};
 
 use super::registry::MetricsRegistry;
@@ -36,9 +37,9 @@ impl GossipMetrics {
             "dir",
         )?;
         let not_current = registry.gauges(
-            "overlay_not_current",
+            metric_names::NOT_CURRENT,
             "1 for the reason for which the daemon may lack messages that were accepted more than 10 s ago.",
-            "reason",
+            metric_names::REASON_LABEL,
         )?;
         let throttled = registry.counters(
             "overlay_gossip_throttled_total",
@@ -66,7 +67,7 @@ impl GossipMetrics {
                 "The part of gossip.burst_frames that the busiest link has used in the last 5 s.",
             )?,
             gossip_throttled_time: registry.ratio(
-                "overlay_gossip_throttled_time_ratio",
+                metric_names::GOSSIP_THROTTLED_TIME_RATIO,
                 "The part of the last minute in which a link was at the cap, or messages got 429 because of full links.",
             )?,
             requests_throttled_time: registry.ratio(
@@ -83,8 +84,8 @@ impl GossipMetrics {
                 "overlay_subscription_lag_seconds",
                 "How far the slowest subscription is behind. Above overlay_history_seconds, it loses messages.",
             )?,
-            configured_peers: registry.gauge("overlay_peers_configured", "Peers in the daemon's peers file.")?,
-            connected_peers: registry.gauge("overlay_peers_connected", "Configured peers with a working session.")?,
+            configured_peers: registry.gauge(metric_names::PEERS_CONFIGURED, "Peers in the daemon's peers file.")?,
+            connected_peers: registry.gauge(metric_names::PEERS_CONNECTED, "Configured peers with a working session.")?,
         })
     }
 

@@ -4,6 +4,7 @@
 
 use overlay_core::route::Route;
 use overlay_process::stderr;
+use overlay_protocol::report::metric_names;
 use overlay_protocol::status::Reason;
 use prometheus::{Error, Histogram, IntCounter, IntGauge, IntGaugeVec};
 
@@ -33,9 +34,6 @@ pub use values::ValueMetrics;
 
 /// The media type of [`Metrics::render`].
 pub const TEXT_FORMAT: &str = prometheus::TEXT_FORMAT;
-
-/// The value of the label `peer` for sessions that do not belong to a configured peer.
-const OTHER: &str = "other";
 
 /// The metrics of a daemon.
 pub struct Metrics {
@@ -73,9 +71,9 @@ impl Metrics {
     pub fn new(amnesia: bool, config_hash: &str) -> Result<Self, Error> {
         let registry = MetricsRegistry::new(amnesia)?;
         registry.info(
-            "overlay_build_info",
+            metric_names::BUILD_INFO,
             "The version of the running program.",
-            "version",
+            metric_names::VERSION_LABEL,
             env!("CARGO_PKG_VERSION"),
         )?;
         let rejected = registry.counters(
@@ -105,15 +103,15 @@ impl Metrics {
             reloads: ReloadMetrics::new(&registry, config_hash)?,
             saturation: SaturationMetrics::new(&registry)?,
             inflight: registry.gauges(
-                "overlay_inflight",
+                metric_names::INFLIGHT,
                 "Requests without a response yet, by peer. Sessions of other clients count as other.",
-                "peer",
+                metric_names::PEER_LABEL,
             )?,
             rejected: Reason::ALL.map(|reason| rejected.with_label_values(&[reason.label()])),
             latency: Route::ALL.map(|route| latency.with_label_values(&[route.label()])),
             admin_latency: AdminRoute::ALL.map(|route| latency.with_label_values(&[route.label()])),
             ready: registry.gauge("overlay_ready", "Whether /readyz returns 200.")?,
-            zone_known: registry.gauge("overlay_zone_known", "Whether the daemon was told its zone.")?,
+            zone_known: registry.gauge(metric_names::ZONE_KNOWN, "Whether the daemon was told its zone.")?,
             confined: Measure::ALL.map(|measure| confined.with_label_values(&[measure.label()])),
             log_suppressed: registry.counter(
                 "overlay_log_suppressed_total",
@@ -128,7 +126,7 @@ impl Metrics {
     /// Creates the series.
     #[must_use]
     pub fn inflight(&self, peer: Option<&str>) -> IntGauge {
-        self.inflight.with_label_values(&[peer.unwrap_or(OTHER)])
+        self.inflight.with_label_values(&[peer.unwrap_or(metric_names::OTHER_PEER)])
     }
 
     /// Removes the series of a peer that is no longer configured.

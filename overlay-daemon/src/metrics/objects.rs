@@ -1,6 +1,7 @@
 //! Metrics of objects.
 
 use overlay_protocol::report::ObjectStats;
+use overlay_protocol::report::metric_names;
 
 use prometheus::{Error, IntCounter, IntGauge};
 
@@ -18,15 +19,15 @@ pub struct ObjectMetrics {
 impl ObjectMetrics {
     pub(super) fn new(registry: &MetricsRegistry) -> Result<Self, Error> {
         let objects = registry.gauges(
-            "overlay_objects",
+            metric_names::OBJECTS,
             "Objects that the daemon keeps for their lifetime, or caches.",
-            "role",
+            metric_names::ROLE_LABEL,
         )?;
-        let unpaired = registry.gauge("overlay_objects_unpaired", "Kept objects that lack their second keeper.")?;
+        let unpaired = registry.gauge(metric_names::OBJECTS_UNPAIRED, "Kept objects that lack their second keeper.")?;
         let for_values = registry
-            .gauge("overlay_objects_kept_for_values", "Objects that are kept only as the content of values.")?;
+            .gauge(metric_names::OBJECTS_KEPT_FOR_VALUES, "Objects that are kept only as the content of values.")?;
         let spare =
-            registry.gauge("overlay_objects_spare", "Kept objects that are only the former content of values.")?;
+            registry.gauge(metric_names::OBJECTS_SPARE, "Kept objects that are only the former content of values.")?;
         let bytes =
             registry.gauges("overlay_object_bytes", "Bytes that objects take, in memory or on disk.", "medium")?;
         let transferred = registry.counters(
@@ -42,7 +43,7 @@ impl ObjectMetrics {
             .counter("overlay_objects_abandoned_total", "Objects of which a peer had the only copy when it stopped.")?;
         Ok(Self {
             gauges: [
-                (objects.with_label_values(&["kept"]), |stats| stats.kept),
+                (objects.with_label_values(&[metric_names::KEPT_ROLE]), |stats| stats.kept),
                 (objects.with_label_values(&["cached"]), |stats| stats.cached),
                 (for_values, |stats| stats.kept_for_values),
                 (spare, |stats| stats.spare),

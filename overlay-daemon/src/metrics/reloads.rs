@@ -1,5 +1,6 @@
 //! Metrics of the running configuration and keys.
 
+use overlay_protocol::report::metric_names;
 use prometheus::{Error, IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 
 use super::registry::MetricsRegistry;
@@ -50,11 +51,11 @@ impl ReloadMetrics {
             config_reloads: Results::new(&config_reloads),
             key_reloads: Results::new(&key_reloads),
             certificate_expiry: registry.gauge(
-                "overlay_certificate_expiry_timestamp_seconds",
+                metric_names::CERTIFICATE_EXPIRY_TIMESTAMP_SECONDS,
                 "When this daemon's certificate expires, in seconds since 1970.",
             )?,
             token_expiry: registry.gauge(
-                "overlay_token_expiry_timestamp_seconds",
+                metric_names::TOKEN_EXPIRY_TIMESTAMP_SECONDS,
                 "When this daemon's token for its peers expires, in seconds since 1970.",
             )?,
         })

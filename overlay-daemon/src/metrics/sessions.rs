@@ -3,6 +3,7 @@
 use prometheus::{Error, IntCounter, IntGauge};
 
 use super::registry::MetricsRegistry;
+use overlay_protocol::report::metric_names;
 use overlay_transport::credentials::KeyExchangeGroup;
 
 /// Metrics of sessions.
@@ -19,7 +20,7 @@ pub struct SessionMetrics {
 impl SessionMetrics {
     pub(super) fn new(registry: &MetricsRegistry) -> Result<Self, Error> {
         let active = registry.gauges(
-            "overlay_sessions_active",
+            metric_names::SESSIONS_ACTIVE,
             "Open sessions, by key exchange group. Sessions over the Unix socket have the group none.",
             "group",
         )?;

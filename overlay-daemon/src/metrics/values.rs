@@ -1,5 +1,6 @@
 //! Metrics of values.
 
+use overlay_protocol::report::metric_names;
 use overlay_protocol::values::ValueStats;
 use prometheus::{Error, IntCounter, IntGauge};
 
@@ -10,45 +11,47 @@ type Series = (&'static str, &'static str, Figure);
 type Figure = fn(ValueStats) -> u64;
 
 const GAUGES: [Series; 18] = [
-    ("overlay_values", "Keys that have a value.", |it| it.values),
-    ("overlay_value_tombstones", "Keys that were deleted or have expired, and still count against the limits.", |it| {
-        it.tombstones
-    }),
-    ("overlay_values_without_source", "Keys that have a value, and no source that could set it again.", |it| {
+    (metric_names::VALUES, "Keys that have a value.", |it| it.values),
+    (
+        metric_names::VALUE_TOMBSTONES,
+        "Keys that were deleted or have expired, and still count against the limits.",
+        |it| it.tombstones,
+    ),
+    (metric_names::VALUES_WITHOUT_SOURCE, "Keys that have a value, and no source that could set it again.", |it| {
         it.without_source
     }),
-    ("overlay_value_targets", "The part of overlay_values_without_source that is the operator's targets.", |it| {
+    (metric_names::VALUE_TARGETS, "The part of overlay_values_without_source that is the operator's targets.", |it| {
         it.targets
     }),
     (
-        "overlay_values_default_expiry_seconds",
+        metric_names::VALUES_DEFAULT_EXPIRY_SECONDS,
         "The Unix time of the hour in which the first value without a source ends by a lifetime that nobody chose, or 0.",
         |it| it.default_expiry_ms / 1_000,
     ),
-    ("overlay_values_lost_contents", "Keys that are unknown because their content is lost.", |it| it.lost_contents),
+    (metric_names::VALUES_LOST_CONTENTS, "Keys that are unknown because their content is lost.", |it| it.lost_contents),
     (
-        "overlay_values_remembers_since_seconds",
+        metric_names::VALUES_REMEMBERS_SINCE_SECONDS,
         "The Unix time since which the mesh has lost no write, or 0 while the daemon loads its values.",
         |it| it.remembers_since_ms / 1_000,
     ),
-    ("overlay_value_tombstone_bytes", "The part of overlay_value_bytes that evictable tombstones take.", |it| {
+    (metric_names::VALUE_TOMBSTONE_BYTES, "The part of overlay_value_bytes that evictable tombstones take.", |it| {
         it.tombstone_bytes
     }),
     ("overlay_value_report_bytes", "Bytes that followers' reports take, besides overlay_value_bytes.", |it| {
         it.report_bytes
     }),
-    ("overlay_value_keys_limit", "The most keys for which the daemon accepts writes.", |it| it.max_keys),
-    ("overlay_value_bytes", "Bytes that values take in memory.", |it| it.bytes),
-    ("overlay_value_bytes_limit", "The most bytes for which the daemon accepts writes.", |it| it.max_bytes),
+    (metric_names::VALUE_KEYS_LIMIT, "The most keys for which the daemon accepts writes.", |it| it.max_keys),
+    (metric_names::VALUE_BYTES, "Bytes that values take in memory.", |it| it.bytes),
+    (metric_names::VALUE_BYTES_LIMIT, "The most bytes for which the daemon accepts writes.", |it| it.max_bytes),
     ("overlay_value_watchers", "Open watches.", |it| it.watchers),
-    ("overlay_values_current", "1 if the daemon has all writes that were accepted more than 10 s ago.", |it| {
+    (metric_names::VALUES_CURRENT, "1 if the daemon has all writes that were accepted more than 10 s ago.", |it| {
         it.is_current.into()
     }),
-    ("overlay_values_full", "1 if the daemon has dropped values of its peers for lack of room.", |it| {
+    (metric_names::VALUES_FULL, "1 if the daemon has dropped values of its peers for lack of room.", |it| {
         it.is_full.into()
     }),
     (
-        "overlay_values_wrong_clock",
+        metric_names::VALUES_WRONG_CLOCK,
         "1 if the daemon refuses writes, because its clock is far from its peers' clocks.",
         |it| it.has_wrong_clock.into(),
     ),
@@ -57,7 +60,7 @@ const GAUGES: [Series; 18] = [
         "Peers whose values differed in the same way at two comparisons in a row.",
         |it| it.differing_peers,
     ),
-    ("overlay_value_unknown_sources", "Prefixes and keys that wait for their source.", |it| it.unknown_sources),
+    (metric_names::VALUE_UNKNOWN_SOURCES, "Prefixes and keys that wait for their source.", |it| it.unknown_sources),
 ];
 const COUNTERS: [Series; 6] = [
     ("overlay_value_writes_total", "Keys that clients of this daemon have set or deleted.", |it| it.writes),

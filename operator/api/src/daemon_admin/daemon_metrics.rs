@@ -2,6 +2,8 @@
 //!
 //! The text has Prometheus's format, with one series on each line, such as `overlay_objects{role="kept"} 5`.
 
+use overlay_protocol::report::metric_names;
+
 /// The metrics of one daemon. A pod may run any image, so the text may be anything.
 #[derive(Clone, Copy)]
 pub struct DaemonMetrics<'a>(pub &'a str);
@@ -42,9 +44,10 @@ impl<'a> DaemonMetrics<'a> {
         self.samples(name).next()?.number
     }
 
-    /// The value of the series that has `label`, such as `role="kept"`.
-    pub fn value_with(self, name: &str, label: &str) -> Option<u64> {
-        self.samples(name).find(|sample| sample.labels.contains(label))?.value()
+    /// The value of the series that has `label` with the value `text`, such as `role="kept"`.
+    pub fn value_with(self, name: &str, label: &str, text: &str) -> Option<u64> {
+        let pair = format!("{label}=\"{text}\"");
+        self.samples(name).find(|sample| sample.labels.contains(&pair))?.value()
     }
 
     /// The sum of all series of a metric. None if it has none.
@@ -55,12 +58,12 @@ impl<'a> DaemonMetrics<'a> {
 
     /// How many of the daemon's stored objects lack their copy on a second daemon, although the daemon has peers.
     pub fn unpaired_objects(self) -> u64 {
-        self.value("overlay_objects_unpaired").unwrap_or(0)
+        self.value(metric_names::OBJECTS_UNPAIRED).unwrap_or(0)
     }
 
     /// The daemon's version.
     pub fn version(self) -> Option<&'a str> {
-        self.label_values("overlay_build_info", "version").next()
+        self.label_values(metric_names::BUILD_INFO, metric_names::VERSION_LABEL).next()
     }
 
     /// The value of `label` in each series of a metric.
@@ -87,7 +90,7 @@ mod tests {
             "# TYPE sessions gauge\nsessions_total 9\nsessions{group=\"a b\"} 2\nsessions{group=\"c\"} 1\nodd NaN\nend 1.8e9",
         );
         assert_eq!(metrics.value("sessions"), Some(2));
-        assert_eq!(metrics.value_with("sessions", "group=\"c\""), Some(1));
+        assert_eq!(metrics.value_with("sessions", "group", "c"), Some(1));
         assert_eq!(metrics.sum("sessions"), Some(3));
         assert_eq!(metrics.value("end"), Some(1_800_000_000));
         for name in ["session", "odd", "absent"] {

@@ -19,6 +19,7 @@ use overlay_api::daemon_admin::admin_client;
 use overlay_api::daemon_admin::daemon_metrics::DaemonMetrics;
 use overlay_api::daemon_admin::values::{ValueReport, restored_keys};
 use overlay_api::resource::OverlayNode;
+use overlay_protocol::report::metric_names;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// How many daemons are queried at the same time.
@@ -55,15 +56,16 @@ impl Report {
     /// None if a metric is missing, which counts as no answer. Taking it for 0 could hide the only copy of some data.
     pub(super) fn of_daemon(node: &OverlayNode, metrics: DaemonMetrics<'_>) -> Option<Self> {
         let count = |name| usize::try_from(metrics.value(name)?).ok();
-        let sessions = count("overlay_peers_connected")?;
-        let configured_peers = count("overlay_peers_configured")?;
+        let sessions = count(metric_names::PEERS_CONNECTED)?;
+        let configured_peers = count(metric_names::PEERS_CONFIGURED)?;
         // A *spare* object is only the content of a replaced or deleted value.
-        let spare_objects = count("overlay_objects_spare")?;
-        let all_kept = usize::try_from(metrics.value_with("overlay_objects", r#"role="kept""#)?).ok()?;
+        let spare_objects = count(metric_names::OBJECTS_SPARE)?;
+        let all_kept = metrics.value_with(metric_names::OBJECTS, metric_names::ROLE_LABEL, metric_names::KEPT_ROLE)?;
+        let all_kept = usize::try_from(all_kept).ok()?;
         let kept_objects = all_kept.saturating_sub(spare_objects);
-        let kept_for_values = count("overlay_objects_kept_for_values")?.saturating_sub(spare_objects);
+        let kept_for_values = count(metric_names::OBJECTS_KEPT_FOR_VALUES)?.saturating_sub(spare_objects);
         // An object is *unpaired* if it lacks its second keeper. Only a daemon that has peers counts such objects.
-        let unpaired_objects = count("overlay_objects_unpaired")?;
+        let unpaired_objects = count(metric_names::OBJECTS_UNPAIRED)?;
         // A daemon counts a single key that the operator writes from a ConfigMap as a value without a source. Subtract
         // those keys from that count.
         let values = ValueReport::parse(metrics)?.with_restored_keys(restored_keys(node));

@@ -88,6 +88,8 @@ fn with_advice(problem: &str) -> String {
 }
 
 /// The version in a response to `/readyz`. None if it is not that of a daemon.
+///
+/// This reads two members and not the type `Readyz`: a daemon of any age must be recognized, whatever else it sends.
 fn version_in(readyz: &str) -> Option<String> {
     let response: Value = serde_json::from_str(readyz).ok()?;
     response.get("config")?;
@@ -97,6 +99,7 @@ fn version_in(readyz: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use overlay_protocol::report::Readyz;
     use serde_json::json;
 
     use super::*;
@@ -109,7 +112,7 @@ mod tests {
     }
 
     fn readyz(version: &str) -> String {
-        json!({ "config": "c", "version": version }).to_string()
+        json!(Readyz { version: version.to_owned(), ..Readyz::default() }).to_string()
     }
 
     #[test]

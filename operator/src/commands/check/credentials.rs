@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use overlay_api::build::{client_secret_names, names};
 use overlay_api::resource::{OverlayNode, RotationPhase};
 use overlay_api::trust::LEAF_LIFETIME;
+use overlay_protocol::report::metric_names;
 
 use super::facts::{Facts, PodFacts, Workloads};
 use super::report::{Report, short_list};
@@ -73,9 +74,9 @@ pub(super) fn expiry(facts: &Facts, workloads: &Workloads, report: &mut Report) 
     // A mesh's status has the expiry of a shared certificate. A daemon's metrics show the credentials that the daemon
     // has really loaded.
     let mut certificates: Vec<Expiry> = workloads.nodes().filter_map(shared_certificate).collect();
-    certificates.extend(from_metric(&running, "overlay_certificate_expiry_timestamp_seconds"));
+    certificates.extend(from_metric(&running, metric_names::CERTIFICATE_EXPIRY_TIMESTAMP_SECONDS));
     report_expiries(facts, "certificate", &certificates, report);
-    let tokens = from_metric(&running, "overlay_token_expiry_timestamp_seconds");
+    let tokens = from_metric(&running, metric_names::TOKEN_EXPIRY_TIMESTAMP_SECONDS);
     report_expiries(facts, "token", &tokens, report);
     report_silent(&running, report);
 }

@@ -13,6 +13,7 @@ use overlay_api::daemon_admin::values::ValueReport;
 use overlay_api::k8s::placement::Placement;
 use overlay_api::k8s::pods;
 use overlay_api::resource::OverlayNode;
+use overlay_protocol::report::metric_names;
 use serde_json::Value;
 
 use super::autoscalers::{Autoscaler, ScaledPod};
@@ -251,8 +252,8 @@ impl PodFacts {
 
     /// Whether the daemon's metrics show that it has no session with some of its peers. False without metrics.
     pub(super) fn lacks_peers(&self) -> bool {
-        let Some(connected) = self.gauge("overlay_peers_connected") else { return false };
-        let Some(configured) = self.gauge("overlay_peers_configured") else { return false };
+        let Some(connected) = self.gauge(metric_names::PEERS_CONNECTED) else { return false };
+        let Some(configured) = self.gauge(metric_names::PEERS_CONFIGURED) else { return false };
         connected < configured
     }
 

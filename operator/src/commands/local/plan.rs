@@ -11,7 +11,6 @@ use overlay_api::resource::{FileMount, OverlayNode, Permissions};
 use overlay_api::trust::Client;
 use overlay_protocol::config::{Application, PeersConfig};
 use overlay_protocol::identity::{SpiffeId, TenantId};
-use serde::Deserialize;
 
 use super::growth::Growth;
 use super::runtime_dir::daemon_dir;
@@ -108,7 +107,7 @@ impl Sidecar {
 }
 
 /// The hashes of a daemon's files, as its `/readyz` reports those that it runs.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct FileHashes {
     pub(super) config: String,
     pub(super) peers: String,

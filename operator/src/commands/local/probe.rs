@@ -6,7 +6,7 @@ use std::time::Duration;
 use hyper::StatusCode;
 use overlay_api::daemon_admin::admin_client::get;
 use overlay_api::daemon_admin::daemon_metrics::DaemonMetrics;
-use serde::Deserialize;
+use overlay_protocol::report::{Readyz, metric_names};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -28,8 +28,6 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_RESPONSE: usize = 4 << 20;
 /// Failed conditions that are reported.
 const MAX_FAILED: usize = 16;
-/// The metric with the number of open sessions.
-const SESSIONS: &str = "overlay_sessions_active";
 
 /// What to ask for the readiness of a program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,40 +93,28 @@ async fn probe(target: Probe, reads_metrics: bool) -> Option<Answer> {
             return Some(Answer { result: ProbeResult::Ready { gauges: None }, running: None });
         }
     };
-    let (status, readyz) = get(admin, "/readyz", MAX_RESPONSE).await?;
+    let (status, body) = get(admin, "/readyz", MAX_RESPONSE).await?;
+    let readyz: Option<Readyz> = serde_json::from_str(&body).ok();
+    let running =
+        readyz.as_ref().map(|readyz| FileHashes { config: readyz.config.clone(), peers: readyz.peers.clone() });
     let metrics = if reads_metrics { get(admin, "/metrics", MAX_RESPONSE).await } else { None };
     let metrics = metrics.filter(|(status, _)| *status == StatusCode::OK);
     let gauges = metrics.map(|(_, text)| gauges_of(DaemonMetrics(&text)));
     let result = match status {
         StatusCode::OK => ProbeResult::Ready { gauges },
-        _ => ProbeResult::NotReady { failed: failed_conditions(&readyz), gauges },
+        _ => ProbeResult::NotReady { failed: failed_conditions(readyz), gauges },
     };
-    Some(Answer { result, running: serde_json::from_str(&readyz).ok() })
+    Some(Answer { result, running })
 }
 
 fn gauges_of(metrics: DaemonMetrics<'_>) -> Gauges {
-    Gauges { sessions: metrics.sum(SESSIONS), unpaired_objects: metrics.unpaired_objects() }
+    Gauges { sessions: metrics.sum(metric_names::SESSIONS_ACTIVE), unpaired_objects: metrics.unpaired_objects() }
 }
 
-/// The part of the `/readyz` response that matters here.
-#[derive(Default, Deserialize)]
-struct Readyz {
-    #[serde(default)]
-    conditions: Vec<Condition>,
-}
-
-#[derive(Deserialize)]
-struct Condition {
-    name: String,
-    ok: bool,
-    #[serde(default)]
-    reason: String,
-}
-
-fn failed_conditions(readyz: &str) -> Vec<FailedCondition> {
-    let readyz: Readyz = serde_json::from_str(readyz).unwrap_or_default();
-    let failed = readyz.conditions.into_iter().filter(|condition| !condition.ok).take(MAX_FAILED);
-    failed.map(|condition| FailedCondition { name: condition.name, reason: condition.reason }).collect()
+fn failed_conditions(readyz: Option<Readyz>) -> Vec<FailedCondition> {
+    let conditions = readyz.map(|readyz| readyz.conditions).unwrap_or_default();
+    let failed = conditions.into_iter().filter(|condition| !condition.ok).take(MAX_FAILED);
+    failed.map(|condition| FailedCondition { name: condition.name.into_owned(), reason: condition.reason }).collect()
 }
 
 #[cfg(test)]
@@ -146,15 +132,15 @@ mod tests {
     fn failed_conditions_are_found() {
         let table = [
             (
-                r#"{"ready":false,"config":"0","conditions":[{"name":"bus","ok":true,"reason":""},{"name":"peers","ok":false,"reason":"0 of 2"}]}"#,
+                r#"{"ready":false,"config":"0","peers":"1","conditions":[{"name":"bus","ok":true,"reason":""},{"name":"peers","ok":false,"reason":"0 of 2"}]}"#,
                 no_peers(),
             ),
-            (r#"{"ready":true,"conditions":[{"name":"bus","ok":true}]}"#, vec![]),
+            (r#"{"ready":true,"config":"0","peers":"1","conditions":[{"name":"bus","ok":true}]}"#, vec![]),
             ("{}", vec![]),
             ("Service Unavailable", vec![]),
         ];
         for (body, want) in table {
-            assert_eq!(failed_conditions(body), want, "{body}");
+            assert_eq!(failed_conditions(serde_json::from_str(body).ok()), want, "{body}");
         }
     }
 
@@ -180,7 +166,7 @@ mod tests {
     async fn responses_become_a_probe_result() {
         let probe = async |target, reads_metrics| probe(target, reads_metrics).await.map(|answer| answer.result);
         let ok = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
-        let no = "HTTP/1.1 503 Service Unavailable\r\n\r\n{\"conditions\":[{\"name\":\"peers\",\"ok\":false,\"reason\":\"0 of 2\"}]}";
+        let no = "HTTP/1.1 503 Service Unavailable\r\n\r\n{\"config\":\"0\",\"peers\":\"1\",\"conditions\":[{\"name\":\"peers\",\"ok\":false,\"reason\":\"0 of 2\"}]}";
         let gauges = Some(Gauges { sessions: Some(2), unpaired_objects: 3 });
         let mut servers = JoinSet::new();
         assert_eq!(probe(Probe::Daemon(serve(&mut servers, ok)), true).await, Some(ProbeResult::Ready { gauges }));

@@ -5,6 +5,7 @@
 //! - The operator writes its [targets](overlay_files::target) again.
 
 use k8s_openapi::jiff::Timestamp;
+use overlay_protocol::report::metric_names;
 use overlay_protocol::values::ValueStats;
 
 use crate::daemon_admin::daemon_metrics::DaemonMetrics;
@@ -69,21 +70,21 @@ impl ValueReport {
     /// None if a metric is missing. Taking it for 0 could hide the only copy of a value.
     pub fn parse(metrics: DaemonMetrics<'_>) -> Option<Self> {
         Some(Self {
-            values: metrics.value("overlay_values")?,
-            without_source: metrics.value("overlay_values_without_source")?,
-            targets: metrics.value("overlay_value_targets")?,
-            tombstones: metrics.value("overlay_value_tombstones")?,
-            bytes: metrics.value("overlay_value_bytes")?,
-            tombstone_bytes: metrics.value("overlay_value_tombstone_bytes")?,
-            max_keys: metrics.value("overlay_value_keys_limit")?,
-            max_bytes: metrics.value("overlay_value_bytes_limit")?,
-            remembers_since: metrics.value("overlay_values_remembers_since_seconds")?,
-            unknown_sources: metrics.value("overlay_value_unknown_sources")?,
-            lost_contents: metrics.value("overlay_values_lost_contents")?,
-            default_expiry: metrics.value("overlay_values_default_expiry_seconds")?,
-            is_current: metrics.value("overlay_values_current")? == 1,
-            has_dropped: metrics.value("overlay_values_full")? == 1,
-            has_wrong_clock: metrics.value("overlay_values_wrong_clock")? == 1,
+            values: metrics.value(metric_names::VALUES)?,
+            without_source: metrics.value(metric_names::VALUES_WITHOUT_SOURCE)?,
+            targets: metrics.value(metric_names::VALUE_TARGETS)?,
+            tombstones: metrics.value(metric_names::VALUE_TOMBSTONES)?,
+            bytes: metrics.value(metric_names::VALUE_BYTES)?,
+            tombstone_bytes: metrics.value(metric_names::VALUE_TOMBSTONE_BYTES)?,
+            max_keys: metrics.value(metric_names::VALUE_KEYS_LIMIT)?,
+            max_bytes: metrics.value(metric_names::VALUE_BYTES_LIMIT)?,
+            remembers_since: metrics.value(metric_names::VALUES_REMEMBERS_SINCE_SECONDS)?,
+            unknown_sources: metrics.value(metric_names::VALUE_UNKNOWN_SOURCES)?,
+            lost_contents: metrics.value(metric_names::VALUES_LOST_CONTENTS)?,
+            default_expiry: metrics.value(metric_names::VALUES_DEFAULT_EXPIRY_SECONDS)?,
+            is_current: metrics.value(metric_names::VALUES_CURRENT)? == 1,
+            has_dropped: metrics.value(metric_names::VALUES_FULL)? == 1,
+            has_wrong_clock: metrics.value(metric_names::VALUES_WRONG_CLOCK)? == 1,
         })
     }
 

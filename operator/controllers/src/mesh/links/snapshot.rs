@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_api::daemon_admin::daemon_metrics::DaemonMetrics;
 use overlay_protocol::config::MAX_PEERS;
 use overlay_protocol::counts::Cause;
+use overlay_protocol::report::metric_names;
 
 use crate::problem::truncate;
 
@@ -33,16 +34,16 @@ impl LinkReport {
     /// None if a metric is missing.
     pub(crate) fn parse(metrics: DaemonMetrics<'_>) -> Option<Self> {
         let has_cause = |cause: Cause| {
-            metrics.value_with("overlay_not_current", &format!("reason=\"{}\"", cause.label())) == Some(1)
+            metrics.value_with(metric_names::NOT_CURRENT, metric_names::REASON_LABEL, cause.label()) == Some(1)
         };
-        // The series `other` stands for clients.
-        let peers = metrics.label_values("overlay_inflight", "peer").filter(|peer| *peer != "other");
+        let peers = metrics.label_values(metric_names::INFLIGHT, metric_names::PEER_LABEL);
+        let peers = peers.filter(|peer| *peer != metric_names::OTHER_PEER);
         Some(Self {
             peers: peers.take(MAX_PEERS).map(|peer| truncate(peer.to_owned(), MAX_NAME_BYTES)).collect(),
-            connected: metrics.value("overlay_peers_connected")?.try_into().ok()?,
+            connected: metrics.value(metric_names::PEERS_CONNECTED)?.try_into().ok()?,
             is_in_partition: has_cause(Cause::Partition),
             is_behind: has_cause(Cause::Behind),
-            throttled_time: metrics.ratio("overlay_gossip_throttled_time_ratio")?,
+            throttled_time: metrics.ratio(metric_names::GOSSIP_THROTTLED_TIME_RATIO)?,
         })
     }
 

@@ -5,7 +5,6 @@
 //! makes the kubelet refresh its volumes at once. It then compares the hashes in each daemon's `/readyz` with those of
 //! the files that it wrote, the *target*.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use overlay_api::build::{Inputs, labels, names};
 use overlay_api::k8s::client_error::describe;
 use overlay_api::k8s::pods::is_terminating;
 use overlay_api::resource::OverlayNode;
-use serde::Deserialize;
+use overlay_protocol::report::Readyz;
 
 use crate::dereference::Reader;
 use crate::k8s::backoff::Backoff;
@@ -35,15 +34,6 @@ pub(crate) struct TargetConfig {
     /// The hash of each daemon's peers file, which lists the daemons that it connects to. The key is the daemon's name,
     /// which is also that of its pod.
     peers: BTreeMap<String, String>,
-}
-
-/// What a daemon's `/readyz` reports about its configuration.
-#[derive(Debug, Deserialize)]
-struct RunningConfig<'a> {
-    #[serde(borrow)]
-    config: Cow<'a, str>,
-    #[serde(borrow)]
-    peers: Cow<'a, str>,
 }
 
 /// Whether one daemon runs the target configuration.
@@ -101,7 +91,7 @@ impl TargetConfig {
 
     /// Compares what the daemon `name` runs with the target. None if `readyz` is not the response of a daemon.
     fn state_of(&self, name: &str, readyz: &str) -> Option<DaemonState> {
-        let running: RunningConfig<'_> = serde_json::from_str(readyz).ok()?;
+        let running: Readyz = serde_json::from_str(readyz).ok()?;
         let has_peers_file = self.peers.get(name).is_some_and(|hash| running.peers == *hash);
         let is_current = has_peers_file && running.config == self.config;
         Some(if is_current { DaemonState::Current } else { DaemonState::Outdated })

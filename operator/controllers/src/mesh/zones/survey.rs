@@ -8,6 +8,7 @@ use kube::ResourceExt;
 use overlay_api::daemon_admin::daemon_metrics::DaemonMetrics;
 use overlay_api::k8s::placement::Placement;
 use overlay_api::k8s::pods::{is_ready, is_terminating};
+use overlay_protocol::report::metric_names;
 
 use super::node_zones::NodeZones;
 use crate::mesh::daemons::Responses;
@@ -26,7 +27,7 @@ pub(crate) enum ZoneReport {
 impl ZoneReport {
     /// None if the metric is missing.
     pub(crate) fn parse(metrics: DaemonMetrics<'_>) -> Option<Self> {
-        let is_known = metrics.value("overlay_zone_known")? != 0;
+        let is_known = metrics.value(metric_names::ZONE_KNOWN)? != 0;
         Some(if is_known { Self::Known } else { Self::Unknown })
     }
 }

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::FutureExt;
+use overlay_protocol::client::publisher::{Content, Pending};
 use overlay_protocol::client::subscriber::Start;
 use overlay_protocol::config::{KeyExchange, Tls};
 use overlay_protocol::identity::{TenantId, Topic, TopicFilter};
@@ -26,10 +27,10 @@ use super::connection::tunnel::Tunnel;
 use super::error::PublishError;
 use super::objects::Objects;
 use super::publish::backlog::{Backlog, Ticket, WhenThrottled};
-use super::publish::message::{Content, OutgoingMessage};
+use super::publish::message::OutgoingMessage;
 use super::publish::nonces::Nonces;
 use super::publish::publisher::{Command, Publisher};
-use super::publish::topic_queue::Pending;
+use super::publish::waiter::Caller;
 use super::subscribe::driver::{Driver, SubscribeError};
 use super::subscribe::position::Checkpoint;
 use super::subscribe::subscription::{SubscribeOptions, Subscription};
@@ -295,16 +296,8 @@ impl Client {
 
     async fn hand_over(&self, content: Content, ticket: Ticket, deadline: Instant) -> Result<Receipt, PublishError> {
         let (answer, receipt) = oneshot::channel();
-        let pending = Pending {
-            content,
-            token: self.token.clone(),
-            nonce: self.shared.nonces.next().ok_or(PublishError::NoRandomNumbers)?,
-            deadline,
-            answer: Some(answer),
-            may_be_accepted: false,
-            needs_probe: false,
-            ticket,
-        };
+        let nonce = self.shared.nonces.next().ok_or(PublishError::NoRandomNumbers)?;
+        let pending = Pending::new(content, self.token.clone(), nonce, deadline, Caller::new(answer, ticket));
         self.publisher().send(Command::Publish(pending)).await.map_err(|_| PublishError::Closed)?;
         Ok(Receipt(receipt))
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use overlay_protocol::client::publisher;
 use overlay_protocol::freshness::{EARLY_PING_MS, PING_MS};
 
 /// From HELLO to its answer. Connecting and TLS each have the same time before that.
@@ -17,9 +18,8 @@ pub(crate) const PING_AFTER: Duration = Duration::from_millis(PING_MS);
 pub(crate) const EARLY_PING_AFTER: Duration = Duration::from_millis(EARLY_PING_MS);
 /// Without a frame from the daemon for this long, the session has failed.
 pub(crate) const IDLE: Duration = Duration::from_secs(15);
-/// If the daemon neither sends nor reads anything for this long, while messages wait for its answers, the session has
-/// failed. A daemon that no peer confirms a message to says so within 3 s.
-pub(crate) const SILENCE: Duration = Duration::from_secs(5);
+/// A daemon that owes an answer, and neither sends nor reads anything for this long, has failed.
+pub(crate) const SILENCE: Duration = publisher::SILENCE;
 /// The longest wait for the answer to a write of values whose last bytes are still leaving.
 pub(crate) const SLOW_WRITE: Duration = Duration::from_secs(30);
 /// How long a reader of values waits for its daemon before it tries another. Each further attempt waits twice as long.

@@ -20,6 +20,7 @@
 //! | [`values`] | the current value of each key |
 //! | [`readiness`] | whether the daemon is ready, and whether it sheds writes |
 //! | [`members`] | the mesh as one daemon sees it |
+//! | [`dial_schedule`] | when to dial a peer |
 //! | [`daemon`] | sessions and their requests, which it passes to the modules above |
 
 #![cfg_attr(test, allow(clippy::single_range_in_vec_init, reason = "tests compare lists of ranges"))]
@@ -35,6 +36,7 @@ pub mod objects;
 pub mod values;
 pub mod readiness;
 pub mod members;
+pub mod dial_schedule;
 pub mod daemon;
 
 #[cfg(test)]

@@ -4,11 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_core::daemon::ConnectionProblem;
+use overlay_core::dial_schedule::DialSchedule;
+use overlay_protocol::backoff::Jitter;
 use overlay_protocol::config::{Peer, PeerIndex};
 use overlay_protocol::identity::SpiffeId;
 use overlay_protocol::status::Reason;
+use overlay_protocol::time::Millis;
 use overlay_protocol::transport::Transport;
 use overlay_transport::credentials::{KeySet, Keys, QuicKeys};
+use overlay_transport::system::clock::Clock;
 use overlay_transport::system::restart::{self, catch_panic};
 use overlay_transport::{
     CircuitIsolation, Connection, DialError, ProxyHealth, QuicEndpoints, TorRoute, dial, dial_quic, dial_tor,
@@ -17,7 +21,6 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::schedule::DialSchedule;
 use crate::hub::Input;
 use crate::session::{self, Opened, SessionContext};
 
@@ -78,7 +81,7 @@ impl Dialer {
     /// Dials until it is retired, and then waits for the open sessions. Dropping the task ends them.
     pub(super) async fn run(mut self) {
         let mut sessions = JoinSet::new();
-        let mut schedule = DialSchedule::new(self.context.sessions.clock);
+        let mut schedule = DialSchedule::default();
         // The open sessions outlast a panic.
         while catch_panic(self.keep_dialing(&mut schedule, &mut sessions)).await.is_err() {
             tokio::time::sleep(restart::DELAY).await;
@@ -88,11 +91,13 @@ impl Dialer {
 
     async fn keep_dialing(&mut self, schedule: &mut DialSchedule, sessions: &mut JoinSet<u64>) {
         let retired = self.retired.clone();
+        let clock = self.context.sessions.clock;
+        let mut jitter = Jitter::new(fastrand::u64(..));
         loop {
-            match next_step(schedule, &mut self.connected, &retired, sessions).await {
+            match next_step(schedule, clock, &mut self.connected, &retired, sessions).await {
                 Step::Stop => break,
                 Step::SessionEnded(number) => {
-                    schedule.handle_end(number, !sessions.is_empty());
+                    schedule.handle_end(number, sessions.len(), clock.now(), &mut jitter);
                     continue;
                 }
                 Step::Dial => {}
@@ -100,7 +105,7 @@ impl Dialer {
             let Some(result) = retired.run_until_cancelled(self.connect()).await else { break };
             match result {
                 Ok((connection, keys)) => {
-                    self.start_session(connection, &keys, schedule, sessions);
+                    self.start_session(connection, &keys, schedule, &mut jitter, sessions);
                     continue;
                 }
                 Err(error) => {
@@ -114,7 +119,7 @@ impl Dialer {
                     }
                 }
             }
-            schedule.handle_failure();
+            schedule.handle_failure(clock.now(), &mut jitter);
         }
     }
 
@@ -144,10 +149,14 @@ impl Dialer {
         connection: Connection,
         keys: &KeySet,
         schedule: &mut DialSchedule,
+        jitter: &mut Jitter,
         sessions: &mut JoinSet<u64>,
     ) {
         let ends_ms = connection.peer_not_after_ms.min(keys.not_after_ms());
-        let number = schedule.handle_session(ends_ms, connection.handshake_deadline);
+        let clock = self.context.sessions.clock;
+        let lifetime_ms = ends_ms.saturating_sub(clock.unix_ms());
+        let handshake_deadline = clock.millis_at(connection.handshake_deadline);
+        let number = schedule.handle_session(lifetime_ms, handshake_deadline, clock.now(), jitter);
         // Only the digest is passed on: a session must not keep replaced keys in memory.
         let context = self.context.sessions.clone();
         let index = self.index;
@@ -205,31 +214,50 @@ enum Step {
 
 async fn next_step(
     schedule: &DialSchedule,
+    clock: Clock,
     connected: &mut watch::Receiver<bool>,
     retired: &CancellationToken,
     sessions: &mut JoinSet<u64>,
 ) -> Step {
-    tokio::select! {
-        biased;
-        () = retired.cancelled() => Step::Stop,
-        Some(ended) = sessions.join_next() => Step::SessionEnded(ended.ok()),
-        // An error means that the sender of `connected` is gone, because the peer was removed.
-        due = schedule.due(connected) => if due.is_ok() { Step::Dial } else { Step::Stop },
+    loop {
+        let is_connected = *connected.borrow_and_update();
+        let due = schedule.next_dial(is_connected).unwrap_or(Millis::NEVER);
+        tokio::select! {
+            biased;
+            () = retired.cancelled() => return Step::Stop,
+            Some(ended) = sessions.join_next() => return Step::SessionEnded(ended.ok()),
+            // An error means that the sender of `connected` is gone, because the peer was removed.
+            changed = connected.changed() => if changed.is_err() { return Step::Stop },
+            () = tokio::time::sleep_until(clock.instant_at(due)) => return Step::Dial,
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use overlay_transport::system::clock::Clock;
+    use futures::FutureExt;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_peer_is_dialed_when_the_session_that_it_has_dialed_ends() {
+        let schedule = DialSchedule::default();
+        let (sender, mut connected) = watch::channel(true);
+        let retired = CancellationToken::new();
+        let mut sessions = JoinSet::new();
+        let mut step = std::pin::pin!(next_step(&schedule, Clock::start(), &mut connected, &retired, &mut sessions));
+        tokio::time::advance(Duration::from_secs(60)).await;
+        assert_eq!(step.as_mut().now_or_never(), None);
+        sender.send_replace(false);
+        assert_eq!(tokio::time::timeout(Duration::from_secs(60), step).await, Ok(Step::Dial));
+    }
 
     /// Removing a peer cancels `retired` and drops the sender of `connected`, in any order.
     #[tokio::test(start_paused = true)]
     async fn the_sessions_of_a_removed_peer_go_on() {
         let clock = Clock::start();
-        let mut schedule = DialSchedule::new(clock);
-        schedule.handle_session(clock.unix_ms() + 3_600_000, clock.deadline(Duration::from_secs(3)));
+        let mut schedule = DialSchedule::default();
+        schedule.handle_session(3_600_000, clock.now().after(3_000), clock.now(), &mut Jitter::new(1));
         tokio::time::advance(Duration::from_secs(4)).await;
         for (cancelled, dropped) in [(true, false), (false, true), (true, true)] {
             let (sender, mut connected) = watch::channel(true);
@@ -240,7 +268,7 @@ mod tests {
                 retired.cancel();
             }
             let _kept = (!dropped).then_some(sender);
-            assert_eq!(next_step(&schedule, &mut connected, &retired, &mut sessions).await, Step::Stop);
+            assert_eq!(next_step(&schedule, clock, &mut connected, &retired, &mut sessions).await, Step::Stop);
             assert_eq!(sessions.len(), 1);
         }
     }

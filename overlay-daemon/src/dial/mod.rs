@@ -1,7 +1,6 @@
 //! Keeps a session with each configured peer. Peers and their addresses come from the configuration alone
 //! (I-1): nothing is discovered.
 
-mod schedule;
 mod dialer;
 mod dialers;
 

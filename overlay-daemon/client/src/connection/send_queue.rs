@@ -18,19 +18,6 @@ const MAX_BYTES: usize = HIGH_WATER_BYTES + MAX_MESSAGE_BYTES + CHUNK_BYTES;
 /// Maximum number of buffers in one vectored write.
 const MAX_SLICES: usize = 128;
 
-/// The payload of a frame in two buffers. A record that ends with the caller's bytes thus needs no copy of them.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SplitPayload {
-    pub(crate) head: Bytes,
-    pub(crate) tail: Bytes,
-}
-
-impl From<Bytes> for SplitPayload {
-    fn from(head: Bytes) -> Self {
-        Self { head, tail: Bytes::new() }
-    }
-}
-
 /// A bounded queue of encoded frames. A frame that does not fit is an error: callers ask
 /// [`Self::has_room`] before each message.
 #[derive(Debug, Default)]

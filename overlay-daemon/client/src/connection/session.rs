@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
+use overlay_protocol::client::publisher::SplitPayload;
 use overlay_protocol::codec;
 use overlay_protocol::control::{DaemonHello, Hello, HelloReply, Operation, USER_AGENT, json, parse};
 use overlay_protocol::frame::{AppProto, Flags, Frame, HEADER_LEN};
@@ -16,7 +17,7 @@ use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::caps::CapReporter;
-use super::send_queue::{SendQueue, SplitPayload};
+use super::send_queue::SendQueue;
 use crate::error::{Rejection, SessionError};
 use crate::timeouts;
 

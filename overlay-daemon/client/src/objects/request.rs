@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use overlay_protocol::client::publisher::SplitPayload;
 use overlay_protocol::control::{LaterOperation, json};
 use overlay_protocol::frame::{AppProto, Flags};
 use overlay_protocol::identity::Incarnation;
@@ -14,7 +15,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::handle::Objects;
 use super::types::{ObjectError, Room};
-use crate::connection::send_queue::SplitPayload;
 use crate::connection::session::{AnySession, StreamId};
 use crate::error::{Rejection, SessionError, check_status};
 use crate::retry::{Retryable, backoff, retry};

@@ -82,7 +82,7 @@ impl Backlog {
             () = sleep_until(now + timeout) => {
                 let now = Instant::now();
                 let cause = self.state().throttle.reason(now).map(|reason| format!(": {reason}"));
-                return Err(ticket.timed_out(&format!("{FULL}{}", cause.unwrap_or_default()), None, now));
+                return Err(ticket.timed_out(format!("{FULL}{}", cause.unwrap_or_default()), now));
             }
         };
         ticket.room = Some(room);
@@ -187,21 +187,21 @@ impl Ticket {
     }
 
     /// The answer to a message that the quota won't admit in time.
-    pub(super) fn refusal(&self, now: Instant) -> Option<PublishError> {
+    pub(super) fn refusal(&self, now: Instant) -> Option<Rejection> {
         let turn = self.turn?;
-        self.backlog.state().throttle.refuse_early(turn, now).map(PublishError::Rejected)
+        self.backlog.state().throttle.refuse_early(turn, now)
     }
 
     /// The answer to a message that has waited for others until it is too late to send it. `last` is the last rejection
     /// on its topic.
-    pub(super) fn overdue(&self, last: Option<&Rejection>, now: Instant) -> Option<PublishError> {
+    pub(super) fn overdue(&self, last: Option<&Rejection>, now: Instant) -> Option<Rejection> {
         let turn = self.turn?;
-        self.backlog.state().throttle.refuse_late(turn, last, now).map(PublishError::Rejected)
+        self.backlog.state().throttle.refuse_late(turn, last, now)
     }
 
-    /// The answer to a message that no daemon has when its time is over.
-    pub(super) fn timed_out(&self, reason: &str, last: Option<&Rejection>, now: Instant) -> PublishError {
-        self.overdue(last, now).unwrap_or_else(|| PublishError::Unavailable(reason.to_owned()))
+    /// The answer to a message that has no room when its time is over.
+    fn timed_out(&self, reason: String, now: Instant) -> PublishError {
+        self.overdue(None, now).map_or(PublishError::Unavailable(reason), PublishError::Rejected)
     }
 
     /// Waits until there is a [`Self::refusal`].
@@ -212,7 +212,7 @@ impl Ticket {
         loop {
             let measured = self.backlog.measured.notified();
             if let Some(refusal) = self.refusal(Instant::now()) {
-                return refusal;
+                return PublishError::Rejected(refusal);
             }
             measured.await;
         }

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use overlay_protocol::frame::{CHUNK_BYTES, MAX_MESSAGE_BYTES};
+use overlay_protocol::client::publisher::Content;
+use overlay_protocol::frame::MAX_MESSAGE_BYTES;
 use overlay_protocol::identity::Topic;
 use overlay_protocol::message::MAX_HEADERS_BYTES;
-use overlay_protocol::record::{Publish, split_chunks};
 
-use crate::connection::send_queue::SplitPayload;
 use crate::error::PublishError;
 
 /// What an application says about a message, such as its `content-type`. Names are in lower case.
@@ -85,39 +84,10 @@ impl OutgoingMessage {
     }
 }
 
-/// The part of a message that its records carry. Clones share their memory.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Content {
-    pub(crate) headers: Bytes,
-    pub(crate) payload: Bytes,
-}
-
-impl Content {
-    /// Whether it is sent in chunks.
-    pub(super) fn is_large(&self) -> bool {
-        self.payload.len() > CHUNK_BYTES
-    }
-
-    /// The records that publish it as message `number`, one for each frame.
-    pub(crate) fn records(&self, number: u64) -> Vec<SplitPayload> {
-        let headers = self.headers.clone();
-        let payload = &self.payload;
-        if !self.is_large() {
-            return vec![Publish::Message { number, headers, payload: payload.clone() }.encode().into()];
-        }
-        let hash = blake3::hash(payload).into();
-        let size = u32::try_from(payload.len()).unwrap_or(u32::MAX);
-        let begin = Publish::Begin { number, headers, size, hash };
-        let chunks = split_chunks(payload, hash).map(|mut chunk| {
-            let tail = std::mem::take(&mut chunk.bytes);
-            SplitPayload { head: Publish::Chunk(chunk).encode(), tail }
-        });
-        std::iter::once(begin.encode().into()).chain(chunks).collect()
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use overlay_protocol::frame::CHUNK_BYTES;
+
     use super::*;
 
     #[test]

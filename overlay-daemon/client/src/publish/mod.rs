@@ -1,16 +1,16 @@
-//! How a client repeats messages until the mesh has accepted them.
+//! How a client repeats messages until the mesh has accepted them. This is the shell around
+//! [`overlay_protocol::client::publisher`].
 //!
 //! | Modules | Responsibility |
 //! | --- | --- |
 //! | `message` | a message to publish |
 //! | `throttle`, `backlog` | how many messages may wait, and for how long |
-//! | `probe`, `topic_queue`, `nonces` | what to send next on one topic |
+//! | `waiter`, `nonces` | what a topic's queue needs with each message |
 //! | `publisher` | the task that sends for all topics |
 
 pub(super) mod message;
 mod throttle;
 pub(super) mod backlog;
-mod probe;
-pub(super) mod topic_queue;
+pub(super) mod waiter;
 pub(super) mod nonces;
 pub(super) mod publisher;

@@ -4,18 +4,20 @@ use std::collections::{HashMap, VecDeque};
 use std::num::NonZeroUsize;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use lru::LruCache;
+use overlay_protocol::client::publisher::{
+    Capacity, InvalidAnswer, Load, MAX_WINDOW, Next, Patience, Pending, TopicQueue, Transmit, Window,
+};
 use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_transport::system::backoff::Backoff;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use super::backlog::{Backlog, Key};
-use super::topic_queue::{Capacity, Load, Pending, TopicQueue, Transmit};
+use super::waiter::Caller;
 use crate::connection::endpoint::{ConnectError, Connector};
 use crate::connection::session::AnySession;
 use crate::error::{Rejection, SessionError};
@@ -27,16 +29,12 @@ use crate::timeouts;
 const MAX_TOPICS: NonZeroUsize = NonZeroUsize::MIN.saturating_add(4_095);
 /// Open streams. When one more is needed, the least recently used one is closed.
 const MAX_STREAMS: usize = 128;
-/// Maximum size of the window. A larger one would only queue more messages at the daemon.
-const MAX_WINDOW: usize = 256;
-/// If a daemon has no time for messages for this long, the client tries another one.
-const MAX_REFUSED: Duration = Duration::from_secs(1);
 
 /// What a client asks the task to do.
 #[allow(clippy::large_enum_variant, reason = "nearly every command is a message")]
 pub(crate) enum Command {
     /// Publish a message.
-    Publish(Pending),
+    Publish(Pending<Caller>),
     /// Connect, and say whether it worked.
     Connect(oneshot::Sender<Result<(), ConnectError>>),
     /// Close the session, and end.
@@ -82,37 +80,6 @@ impl Connection {
     }
 }
 
-/// How many messages may wait for an answer. It halves if the daemon is busy, and grows by one for each window of
-/// accepted messages, like TCP's.
-#[derive(Debug, Default)]
-struct Window {
-    max_size: usize,
-    size: usize,
-    /// Messages accepted since the size last changed.
-    accepted: usize,
-}
-
-impl Window {
-    fn new(max_inflight: u32) -> Self {
-        let max_size = (max_inflight as usize).clamp(1, MAX_WINDOW);
-        Self { max_size, size: max_size, accepted: 0 }
-    }
-
-    fn handle_load(&mut self, load: Load) {
-        match load {
-            Load::Unknown => {}
-            Load::Busy => self.resize((self.size / 2).max(1)),
-            Load::Accepted if self.accepted + 1 < self.size => self.accepted += 1,
-            Load::Accepted => self.resize(self.max_size.min(self.size + 1)),
-        }
-    }
-
-    fn resize(&mut self, size: usize) {
-        self.size = size;
-        self.accepted = 0;
-    }
-}
-
 pub(crate) struct Publisher {
     connector: Arc<Connector>,
     backlog: Arc<Backlog>,
@@ -123,7 +90,7 @@ pub(crate) struct Publisher {
     backoff: Backoff,
     /// When to connect again, and why the last session ended or failed.
     retry: Option<(Instant, String)>,
-    topics: LruCache<Key, TopicQueue>,
+    topics: LruCache<Key, TopicQueue<Caller>>,
     /// Topics with messages that wait. The first one is next to send.
     active: VecDeque<Key>,
     /// The topics of the open streams.
@@ -131,10 +98,7 @@ pub(crate) struct Publisher {
     window: Window,
     /// The topic that has sent the latest probe.
     last_probe: Option<Key>,
-    /// Since when messages wait for answers of the daemon.
-    waiting_since: Option<Instant>,
-    /// Since when the daemon has had no time for messages, and has accepted none.
-    refused_since: Option<Instant>,
+    patience: Patience<Instant>,
     last_used: Instant,
 }
 
@@ -153,8 +117,7 @@ impl Publisher {
             streams: HashMap::new(),
             window: Window::default(),
             last_probe: None,
-            waiting_since: None,
-            refused_since: None,
+            patience: Patience::default(),
             last_used: Instant::now(),
         }
     }
@@ -225,8 +188,8 @@ impl Publisher {
         }
     }
 
-    fn push(&mut self, message: Pending) {
-        let key = message.ticket.key().clone();
+    fn push(&mut self, message: Pending<Caller>) {
+        let key = message.waiter().key().clone();
         if !self.active.contains(&key) {
             self.active.push_back(key.clone());
         }
@@ -299,29 +262,22 @@ impl Publisher {
         // Streams that this side has closed are gone.
         let Some(key) = self.streams.get(&frame.corr_id) else { return Ok(()) };
         let Some(queue) = self.topics.peek_mut(key) else { return Ok(()) };
-        let had_inflight = queue.inflight() > 0;
-        let load = queue.handle_frame(frame, now)?;
+        let inflight = queue.inflight();
+        let load = queue.handle_frame(frame, now).map_err(|InvalidAnswer(fault)| SessionError::Protocol(fault))?;
         self.window.handle_load(load);
         match load {
             Load::Accepted => {
                 self.backoff.reset();
-                self.refused_since = None;
                 self.backlog.handle_accepted();
             }
             Load::Busy => self.handle_rejection(Rejection::from_frame(frame), now),
             Load::Unknown => {}
         }
-        let has_ended = frame.flags.has(Flags::END);
-        if has_ended {
+        if frame.flags.has(Flags::END) {
             self.streams.remove(&frame.corr_id);
         }
-        if frame.code == 429 {
-            // The messages behind this one get 503 only to keep their order. A flood must not move to the next daemon.
-            self.refused_since = None;
-        }
-        // No peer confirms its messages, or it is under pressure: another daemon may accept them.
-        let is_cut_off = has_ended && had_inflight;
-        if frame.code == 503 && (is_cut_off || *self.refused_since.get_or_insert(now) + MAX_REFUSED <= now) {
+        let next = self.patience.handle_answer(frame, load, inflight, now);
+        if next == Next::Leave {
             self.leave_daemon();
             return Err(SessionError::Rejected(Rejection::from_frame(frame)));
         }
@@ -349,8 +305,7 @@ impl Publisher {
     fn handle_disconnect(&mut self, reason: &str, now: Instant) {
         self.connection = Connection::Closed;
         self.backlog.handle_disconnect();
-        self.waiting_since = None;
-        self.refused_since = None;
+        self.patience = Patience::default();
         let wait = self.backoff.next_delay();
         self.retry = Some((now + wait, reason.to_owned()));
         for key in self.streams.drain().map(|(_, key)| key).chain(self.active.iter().cloned()) {
@@ -363,7 +318,7 @@ impl Publisher {
     /// When a daemon that has answered nothing counts as failed.
     fn silence_deadline(&self) -> Option<Instant> {
         let Connection::Open(session) = &self.connection else { return None };
-        Some(self.waiting_since?.max(session.last_progress()) + timeouts::SILENCE)
+        self.patience.silence_deadline(session.last_progress())
     }
 
     async fn handle_timeout(&mut self, now: Instant) {
@@ -412,7 +367,7 @@ impl Publisher {
     /// Sends what the queues have, as far as session and window have room. Without a session, connects.
     fn transmit(&mut self, now: Instant) -> Result<(), SessionError> {
         if self.active.is_empty() {
-            self.waiting_since = None;
+            self.patience.set_waiting(false, now);
             return Ok(());
         }
         if !matches!(self.connection, Connection::Open(_)) {
@@ -432,7 +387,8 @@ impl Publisher {
             done = if sent? { 0 } else { done + 1 };
         }
         let is_waiting = |key: &Key| self.topics.peek(key).is_some_and(TopicQueue::is_waiting);
-        self.waiting_since = self.active.iter().any(is_waiting).then(|| self.waiting_since.unwrap_or(now));
+        let is_any_waiting = self.active.iter().any(is_waiting);
+        self.patience.set_waiting(is_any_waiting, now);
         Ok(())
     }
 
@@ -441,7 +397,7 @@ impl Publisher {
         let Connection::Open(session) = &mut self.connection else { return Ok(false) };
         let capacity = if !session.has_room() {
             Capacity::Control
-        } else if *inflight >= self.window.size {
+        } else if self.window.is_full(*inflight) {
             Capacity::Chunks
         } else if self.last_probe.as_ref().and_then(|key| self.topics.peek(key)).is_some_and(TopicQueue::is_probing) {
             Capacity::Message
@@ -491,7 +447,7 @@ impl Publisher {
         }
     }
 
-    fn close_stream(&mut self, queue: &mut TopicQueue) {
+    fn close_stream(&mut self, queue: &mut TopicQueue<Caller>) {
         let stream = queue.take_stream();
         self.send_end(stream);
     }

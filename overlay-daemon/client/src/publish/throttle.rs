@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use overlay_protocol::client::publisher::ErrorAnswer;
 use overlay_protocol::status::Status;
 use tokio::time::Instant;
 
@@ -19,15 +20,6 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
 const CAUTION: f64 = 1.05;
 /// Answers that take this long point to full links between the daemons.
 const SLOW_ANSWER: Duration = Duration::from_millis(400);
-
-/// The longest wait for one request at the lowest quota.
-const LONGEST_TURN: Duration = Duration::from_secs(1);
-
-/// Whether a rejection says that the application has yet to pay for a large message. That wait is exact, and says nothing
-/// about the rate at which later messages pass.
-pub(super) fn is_debt(rejection: &Rejection) -> bool {
-    rejection.code == Status::QuotaExhausted.code() && rejection.retry_after > Some(LONGEST_TURN)
-}
 
 /// When a message is expected to be accepted, and when it has to be.
 #[derive(Clone, Copy, Debug)]
@@ -99,7 +91,7 @@ impl Throttle {
             self.pause_reason = rejection.message;
             return false;
         }
-        let is_debt = is_debt(&rejection);
+        let is_debt = rejection.is_debt();
         let reason = rejection.message;
         let resumes_at = now + rejection.retry_after.unwrap_or_default();
         let ends_at = resumes_at + QUIET;

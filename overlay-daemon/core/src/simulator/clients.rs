@@ -44,7 +44,7 @@ impl World {
     /// Gives a publisher a message, without waiting for anything.
     pub(super) fn send(&mut self, host: Host, size: usize) -> MessageIndex {
         let publisher = self.publishers.get_mut(&host).unwrap();
-        let index = publisher.publish(size, &self.network, &mut self.truth);
+        let index = publisher.publish(size, &mut self.network, &mut self.truth);
         self.wake(host);
         index
     }

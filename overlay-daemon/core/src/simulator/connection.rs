@@ -130,7 +130,7 @@ pub(super) struct Connection {
     avoided: Option<Host>,
     tenant: TenantId,
     protocol: AppProto,
-    /// A publisher keeps its session after a rejection, and gets that as a [`Notice::Frame`].
+    /// A publisher keeps its session after a rejection, and gets every answer on its stream as a [`Notice::Frame`].
     is_publisher: bool,
     /// How many requests its daemon allows in flight.
     pub(super) max_inflight: u32,
@@ -319,7 +319,7 @@ impl Connection {
         assert!(frame.flags.has(Flags::RESP), "an event has overtaken the answer to START");
         let daemon = session.daemon;
         self.handle_started(daemon, network);
-        Some(Notice::Started(frame.payload))
+        Some(if is_for_publisher { Notice::Frame(frame) } else { Notice::Started(frame.payload) })
     }
 
     fn handle_started(&mut self, daemon: Host, network: &Network) {
@@ -343,6 +343,8 @@ impl Connection {
         let is_expected = match frame.code {
             200 | 429 | 503 => true,
             400 if is_too_late(frame) => true,
+            // The publisher judges whether its token has expired.
+            401 => self.is_publisher,
             400 | 409 => frame.app == AppProto::VALUES,
             _ => false,
         };
@@ -352,12 +354,17 @@ impl Connection {
 
     /// Opens the stream.
     pub(super) fn start(&mut self, operation: Bytes, network: &mut Network) {
+        self.start_with_token(Bytes::new(), operation, network);
+    }
+
+    pub(super) fn start_with_token(&mut self, cap: Bytes, operation: Bytes, network: &mut Network) {
         let State::Open(session) = &mut self.state else { return };
         trace!(network, "client {} asks daemon {} for {operation:?}", self.host, session.daemon);
         let id = session.take_id();
         session.stream_id = id;
         session.request = Some(PendingRequest { id, deadline: network.now + START_TIMEOUT_MS });
-        session.send(Frame::new(Flags::REQ | Flags::START, self.protocol, self.tenant, id, operation), network);
+        let start = Frame::new(Flags::REQ | Flags::START, self.protocol, self.tenant, id, operation);
+        session.send(Frame { cap, ..start }, network);
     }
 
     /// Opens a stream whose user must know how fresh it is.
@@ -370,8 +377,12 @@ impl Connection {
 
     /// Sends a further frame of the stream.
     pub(super) fn send(&mut self, payload: Bytes, network: &mut Network) {
+        self.send_with_flags(Flags::REQ, payload, network);
+    }
+
+    pub(super) fn send_with_flags(&mut self, flags: Flags, payload: Bytes, network: &mut Network) {
         let State::Open(session) = &self.state else { return };
-        session.send(Frame::new(Flags::REQ, self.protocol, self.tenant, session.stream_id, payload), network);
+        session.send(Frame::new(flags, self.protocol, self.tenant, session.stream_id, payload), network);
     }
 
     /// Ends the stream, if there is one, and keeps the session.

@@ -30,6 +30,13 @@ pub(super) struct Coverage {
     pub(super) short_positions: u64,
     /// Pings that idle daemons have sent.
     pub(super) idle_pings: u64,
+    /// Large messages that have asked before their upload.
+    pub(super) probes: u64,
+    /// Messages that were refused because their token could not be read, and because it had expired.
+    pub(super) unreadable_tokens: u64,
+    pub(super) expired_tokens: u64,
+    /// Tokens that have expired while a message had no answer.
+    pub(super) expiries_in_flight: u64,
 }
 
 impl std::ops::AddAssign for Coverage {
@@ -48,5 +55,9 @@ impl std::ops::AddAssign for Coverage {
         self.not_current += other.not_current;
         self.short_positions += other.short_positions;
         self.idle_pings += other.idle_pings;
+        self.probes += other.probes;
+        self.unreadable_tokens += other.unreadable_tokens;
+        self.expired_tokens += other.expired_tokens;
+        self.expiries_in_flight += other.expiries_in_flight;
     }
 }

@@ -4,7 +4,9 @@
 use bytes::Bytes;
 use overlay_protocol::grant::{Claims, Grant, LOCAL_SUBJECT, ObjectRights, Principal, SignedBy, TokenKey, ValueRights};
 use overlay_protocol::identity::{SpiffeId, TenantId, TopicFilter};
+use overlay_protocol::rejection::Rejection;
 
+use super::clock::Clock;
 use super::network::{Host, MAX_DAEMONS};
 
 pub(super) fn is_daemon(host: Host) -> bool {
@@ -28,8 +30,15 @@ pub(super) fn peer_token(issued_at: u64) -> Bytes {
     format!("issued at {issued_at}").into()
 }
 
-/// A token that allows everything, and is valid whatever a clock says.
-pub(super) fn grant(holder: Host) -> Grant {
+/// A client's token that expires at this time of the simulation, or up to a second earlier.
+pub(super) fn expiring_token(expires_at: u64) -> Bytes {
+    Bytes::copy_from_slice(&expires_at.to_be_bytes())
+}
+
+/// Verifies a token at a daemon with this clock. Unless it is an [`expiring_token`], it is valid whatever a clock says.
+pub(super) fn grant(holder: Host, token: &[u8], clock: Clock, now: u64) -> Result<Grant, Rejection> {
+    let expires_at = token.try_into().ok().map(u64::from_be_bytes);
+    let expires_unix_ms = expires_at.map_or(u64::MAX, |at| clock.at(at).unix_ms);
     let mesh = identity(0).without_pod();
     let claims = Claims {
         aud: mesh.clone(),
@@ -41,8 +50,8 @@ pub(super) fn grant(holder: Host) -> Grant {
         values: ValueRights::all(),
         admin: false,
         nbf: 0,
-        exp: u64::MAX / 1000,
+        exp: expires_unix_ms / 1000,
     };
     let signed_by = SignedBy { key: TokenKey([7; 32]), generation: 1 };
-    Grant::new(claims, signed_by, &mesh, &principal(holder), 0).unwrap()
+    Grant::new(claims, signed_by, &mesh, &principal(holder), clock.at(now).unix_ms)
 }

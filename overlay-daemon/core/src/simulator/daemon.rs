@@ -16,7 +16,7 @@ use overlay_protocol::transport::Transport;
 
 use super::clock::Clock;
 use super::credentials::{daemon_name, grant, identity, is_daemon, principal};
-use super::dialer::{Dialer, HANDSHAKE_TIMEOUT_MS};
+use super::dialer::{Dialer, HANDSHAKE_TIMEOUT_MS, LONG_LIFETIME_MS};
 use super::ground_truth::{GroundTruth, Retention};
 use super::network::{Host, Input, Network, Socket};
 use super::process_set::ProcessSet;
@@ -104,6 +104,8 @@ pub(super) struct SimulatedDaemon {
     next_heartbeat_at: u64,
     /// What its readiness probe says, if it tracks its readiness.
     pub(super) is_ready: bool,
+    /// For how long the certificates of each session that it dials are still valid.
+    pub(super) session_lifetime_ms: u64,
     host: Host,
     drain: Drain,
     peer_table: PeerTable,
@@ -151,6 +153,7 @@ impl SimulatedDaemon {
             readiness: None,
             next_heartbeat_at: 0,
             is_ready: true,
+            session_lifetime_ms: LONG_LIFETIME_MS,
             host,
             drain,
             peer_table,
@@ -293,7 +296,7 @@ impl SimulatedDaemon {
             network.close(socket);
             return;
         };
-        match dialer.handle_connected(socket, network.now) {
+        match dialer.handle_connected(socket, self.session_lifetime_ms, network) {
             Some(hello_deadline) => self.open(socket, peer, Some(index), hello_deadline, network),
             None => network.close(socket),
         }
@@ -357,7 +360,7 @@ impl SimulatedDaemon {
                 wire.handle_gossip(sender, self.host, &frame.payload);
             }
         }
-        let token = frame.flags.has(Flags::START).then(|| Ok(grant(sender)));
+        let token = frame.flags.has(Flags::START).then(|| grant(sender, &frame.cap, self.clock, network.now));
         self.core.handle_frame(session_of(socket), frame, token, self.clock.at(network.now));
     }
 

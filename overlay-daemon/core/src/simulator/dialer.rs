@@ -1,29 +1,29 @@
-//! How soon a mesh recovers depends on when its daemons dial again. That schedule is not part of the core, so this
-//! module mirrors the daemon's `src/dial/schedule.rs`: exponential backoff with jitter, which a stable session resets.
+//! How soon a mesh recovers depends on when its daemons dial again. This is the shell around a [`DialSchedule`], which
+//! gets the time of the simulation.
+
+use std::collections::BTreeMap;
+
+use overlay_protocol::time::Millis;
 
 use super::network::{Host, Network, Socket};
+use crate::dial_schedule::DialSchedule;
 
 pub(super) const HANDSHAKE_TIMEOUT_MS: u64 = 3_000;
-const MIN_BACKOFF_MS: u64 = 100;
-const MAX_BACKOFF_MS: u64 = 10_000;
-const STABLE_AFTER_MS: u64 = 10_000;
+/// The lifetime of a session whose certificates outlast every scenario.
+pub(super) const LONG_LIFETIME_MS: u64 = 365 * 86_400_000;
 
-#[derive(Clone, Copy)]
-struct DialedSession {
-    socket: Socket,
-    began_at: u64,
-}
-
-/// Dials one peer whenever there is no session with it.
+/// Dials one peer whenever its schedule says so.
 pub(super) struct Dialer {
     pub(super) peer: Host,
     /// Whether there is a session with the peer, whichever side dialed it.
     pub(super) is_connected: bool,
+    schedule: DialSchedule,
     /// The deadline of the dial that is under way.
     dialing_until: Option<u64>,
-    next_dial_at: u64,
-    backoff_ms: u64,
-    newest_session: Option<DialedSession>,
+    /// The numbers of the open sessions that it has dialed.
+    sessions: BTreeMap<Socket, u64>,
+    /// The numbers of the sessions that have ended during a dial.
+    ended: Vec<u64>,
 }
 
 impl Dialer {
@@ -31,16 +31,18 @@ impl Dialer {
         Self {
             peer,
             is_connected: false,
+            schedule: DialSchedule::default(),
             dialing_until: None,
-            next_dial_at: 0,
-            backoff_ms: MIN_BACKOFF_MS,
-            newest_session: None,
+            sessions: BTreeMap::new(),
+            ended: Vec::new(),
         }
     }
 
     pub(super) fn poll_timeout(&self) -> Option<u64> {
-        let needs_dial = !self.is_connected && self.dialing_until.is_none();
-        needs_dial.then_some(self.next_dial_at)
+        if self.dialing_until.is_some() {
+            return None;
+        }
+        self.schedule.next_dial(self.is_connected).map(|at| at.0)
     }
 
     pub(super) fn dial_if_due(&mut self, from: Host, network: &mut Network) {
@@ -59,30 +61,32 @@ impl Dialer {
 
     /// Takes a new connection, and returns the deadline for the answer to HELLO. Returns None if this dialer did not
     /// ask for the connection, because it has replaced the one that did.
-    pub(super) fn handle_connected(&mut self, socket: Socket, now: u64) -> Option<u64> {
+    pub(super) fn handle_connected(&mut self, socket: Socket, lifetime_ms: u64, network: &mut Network) -> Option<u64> {
         let deadline = self.dialing_until.take()?;
-        self.next_dial_at = deadline;
-        self.newest_session = Some(DialedSession { socket, began_at: now });
+        let jitter = network.random.stream("session renewals").jitter();
+        let number = self.schedule.handle_session(lifetime_ms, Millis(deadline), Millis(network.now), jitter);
+        self.sessions.insert(socket, number);
+        self.report_ends(network);
         Some(deadline)
     }
 
     pub(super) fn handle_closed(&mut self, socket: Socket, network: &mut Network) {
-        let Some(session) = self.newest_session.filter(|session| session.socket == socket) else { return };
-        self.newest_session = None;
-        if network.now - session.began_at >= STABLE_AFTER_MS {
-            self.backoff_ms = MIN_BACKOFF_MS;
+        self.ended.extend(self.sessions.remove(&socket));
+        if self.dialing_until.is_none() {
+            self.report_ends(network);
         }
-        self.back_off(network);
     }
 
     pub(super) fn handle_failure(&mut self, network: &mut Network) {
         self.dialing_until = None;
-        self.back_off(network);
+        self.schedule.handle_failure(Millis(network.now), network.random.stream("peer backoffs").jitter());
+        self.report_ends(network);
     }
 
-    fn back_off(&mut self, network: &mut Network) {
-        let delay_ms = network.random.stream("peer backoffs").within(self.backoff_ms..2 * self.backoff_ms);
-        self.next_dial_at = network.now + delay_ms;
-        self.backoff_ms = MAX_BACKOFF_MS.min(2 * self.backoff_ms);
+    fn report_ends(&mut self, network: &mut Network) {
+        for number in self.ended.drain(..) {
+            let jitter = network.random.stream("peer backoffs").jitter();
+            self.schedule.handle_end(Some(number), self.sessions.len(), Millis(network.now), jitter);
+        }
     }
 }

@@ -13,7 +13,7 @@ use super::clock::Clock;
 use super::connection::{Connection, Notice, Settings};
 use super::ground_truth::MessageIndex;
 use super::network::{Host, Input, Network};
-use super::publish_queue::index_of;
+use super::receipt::index_of;
 
 /// A feed stays with a daemon for at least this long before it tries another.
 const MIN_STAY_MS: u64 = 2_000;

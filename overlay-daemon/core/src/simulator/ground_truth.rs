@@ -40,6 +40,10 @@ pub(super) struct Message {
     /// If it was sent during a disturbance, when that began.
     pub(super) disturbed_since: Option<u64>,
     pub(super) accepted_at: Option<u64>,
+    /// Whether its application was told that subscribers don't get it.
+    is_refused: bool,
+    /// Whether any application has got it.
+    is_delivered: bool,
     /// The process that accepted it, and the one that confirmed it.
     pub(super) holders: ProcessSet,
 }
@@ -277,6 +281,8 @@ impl GroundTruth {
             repeated_at: None,
             disturbed_since: None,
             accepted_at: None,
+            is_refused: false,
+            is_delivered: false,
             holders: ProcessSet::EMPTY,
         });
         self.messages.len() - 1
@@ -309,9 +315,24 @@ impl GroundTruth {
         self.accepted.push(index);
     }
 
+    /// Records that an application is told that subscribers don't get its message. It may then publish it again.
+    pub(super) fn handle_refused(&mut self, index: MessageIndex, now: u64) {
+        let message = &mut self.messages[index];
+        assert!(!message.is_delivered, "{now}: a message that was delivered is refused: {index} {message:?}");
+        message.is_refused = true;
+    }
+
+    /// Records that an application gets a message.
+    pub(super) fn handle_delivered(&mut self, index: MessageIndex, now: u64) {
+        let message = &mut self.messages[index];
+        assert!(!message.is_refused, "{now}: a message that was refused is delivered: {index} {message:?}");
+        message.is_delivered = true;
+    }
+
     /// How many flows there have been. Each nonce has one topic.
     pub(super) fn flows(&self) -> usize {
-        self.messages.iter().map(|message| message.publisher).collect::<BTreeSet<_>>().len()
+        let sent = self.messages.iter().filter(|message| message.sent_at.is_some());
+        sent.map(|message| message.publisher).collect::<BTreeSet<_>>().len()
     }
 
     pub(super) fn handle_move(&mut self, moved: PublisherMove) {

@@ -2,9 +2,9 @@
 //!
 //! The mesh promises that a subscriber has every message, or is told that it may lack some. What breaks that promise
 //! is usually a rare order of crashes, partitions and restarts, which a test with real processes seldom meets and
-//! cannot repeat. So the simulator runs the real [`crate::daemon::Daemon`], [`overlay_protocol::client::subscriber`] and
-//! [`overlay_protocol::client::feeds`] on a simulated network. A seed decides everything, and the clock jumps to the
-//! next event. The checks compare what applications were told with what really happened, and never trust a daemon's own
+//! cannot repeat. So the simulator runs the real [`crate::daemon::Daemon`], [`crate::dial_schedule`] and
+//! [`overlay_protocol::client`] on a simulated network. A seed decides everything, and the clock jumps to the next
+//! event. The checks compare what applications were told with what really happened, and never trust a daemon's own
 //! bookkeeping.
 //!
 //! | Variable | Effect |
@@ -48,7 +48,7 @@ mod credentials;
 mod daemon;
 mod connection;
 mod load;
-mod publish_queue;
+mod receipt;
 mod publisher;
 mod feed;
 mod upstream;

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | rolling restarts, scaling, and one crash at a time | none |
 //! | cuts that are shorter than the retention | only after a publisher has moved across a cut, or has given up a message |
-//! | any, also while the mesh grows, and freezes that outlast the ids | allowed, but each needs [a cause](super::gap_causes) |
+//! | any, also while the mesh grows or tokens fail, and freezes that outlast the ids | allowed, but each needs [a cause](super::gap_causes) |
 //!
 //! In all of them, applications are restless, and each seed draws [the sizes of the tables](super::tables).
 //! Each test also asserts how much its seeds have checked together, and that few losses were exempt.
@@ -14,6 +14,7 @@ use std::ops::Range;
 use super::coverage::Coverage;
 use super::ground_truth::Gaps;
 use super::network::MAX_GROWN_DAEMONS;
+use super::publisher::{LARGE, SMALL};
 use super::random_scene::RandomScene;
 use super::scaling::LINGER_MS;
 use super::world::World;
@@ -227,6 +228,37 @@ fn with_changing_peers(seed: u64) -> RandomScene {
 #[test]
 fn whenever_the_peers_of_a_growing_mesh_change_an_application_has_everything_or_knows() {
     run_seeds(0..50, with_changing_peers);
+}
+
+/// The publishers' tokens expire every few seconds, and at times can't be read. Their messages come in bursts.
+fn with_unreliable_tokens(seed: u64) -> RandomScene {
+    let mut scene = RandomScene::restless(seed, Gaps::Allowed, |_| {});
+    for publisher in scene.world.publishers.values_mut() {
+        publisher.has_unreliable_token = true;
+    }
+    let publishers: Vec<_> = scene.world.publishers.keys().copied().collect();
+    for _ in 0..6 {
+        let publisher = scene.world.random().pick(&publishers);
+        for _ in 0..8 {
+            let size = scene.world.random().pick(&[SMALL, SMALL, LARGE]);
+            scene.world.send(publisher, size);
+        }
+        scene.world.run_within(0..100);
+        scene.cause_any_fault();
+        let max_ms = scene.world.random().pick(&[100, 3_000, 15_000]);
+        scene.run_clients(0..max_ms);
+    }
+    scene
+}
+
+#[test]
+fn whenever_the_tokens_of_publishers_fail_an_application_has_everything_or_knows() {
+    let total = run_seeds(0..25, with_unreliable_tokens);
+    if let Some(total) = total {
+        assert!(total.coverage.unreadable_tokens >= total.seeds, "{total:?}");
+        assert!(total.coverage.expired_tokens >= total.seeds, "{total:?}");
+        assert!(total.coverage.expiries_in_flight > 0, "{total:?}");
+    }
 }
 
 /// The history is short, and daemons freeze until the others have forgotten what waits in their sockets.

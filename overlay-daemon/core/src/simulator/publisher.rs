@@ -1,31 +1,34 @@
 //! The mesh owes subscribers only the messages that it has accepted. A simulated publisher finds out which ones these
-//! are, as the client library does: it repeats a message that has no answer, at another daemon if need be, and counts
-//! only 200 as accepted.
+//! are: it is a shell around the library's own [`TopicQueue`], [`Window`] and [`Patience`].
 
-use overlay_protocol::control::{LastMessage, Operation, json, parse};
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use overlay_protocol::client::publisher::{
+    Capacity, ErrorAnswer, Failure, Load, Next, Patience, Pending, SplitPayload, TopicQueue, Transmit, WINDOW_CODE,
+    Window,
+};
+use overlay_protocol::control::{Operation, json};
 use overlay_protocol::frame::{CHUNK_BYTES, Flags, Frame};
+use overlay_protocol::identity::Topic;
 use overlay_protocol::message::{MessageId, PublisherNonce};
-use overlay_protocol::status::ErrorBody;
 
 use super::connection::{Connection, Notice, is_too_late};
+use super::credentials::expiring_token;
 use super::excuses::Loss;
 use super::ground_truth::{GroundTruth, MessageIndex, PublisherMove};
 use super::load::{Caller, DEFAULT_TIMEOUT_MS};
 use super::network::{Host, Input, Network};
 use super::process_set::ProcessSet;
-use super::publish_queue::{ClientWindow, Pending, PublishQueue};
+use super::receipt::{Progress, Receipt, Rejected, Token, content};
 
 /// The size of most messages.
 pub(super) const SMALL: usize = 16;
 /// The size of a message that travels in chunks.
 pub(super) const LARGE: usize = CHUNK_BYTES + 1_000;
-/// A publisher leaves a daemon that owes it an answer, and is silent for this long.
-const SILENCE_MS: u64 = 5_000;
-/// It also leaves one that has answered with 503, and has accepted nothing, for this long. A 429
-/// does not restart that time, so a flood keeps coming back as a new sender.
-const MAX_REFUSED_MS: u64 = 1_000;
-/// The pause after the end of a stream, if the daemon names none.
-const REOPEN_AFTER_MS: u64 = 100;
 
 /// What a publisher sends without being told to by the scenario.
 #[derive(Clone, Copy)]
@@ -38,21 +41,31 @@ pub(super) struct Workload {
     pub(super) sends_once: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Stream {
-    Closed,
-    Opening,
-    Open,
+/// What the checks know of the present stream, without asking the queue.
+#[derive(Default)]
+struct StreamRecord {
+    /// The messages that have no answer, oldest first.
+    unanswered: VecDeque<MessageIndex>,
+    /// How many of them were sent behind one that the daemon has rejected.
+    behind_rejection: usize,
+    /// Whether its token expires.
+    may_expire: bool,
 }
 
 /// A publisher on one topic.
 pub(super) struct Publisher {
     connection: Connection,
+    /// The daemon that has answered HELLO.
+    daemon: Option<Host>,
     topic: &'static str,
     /// Its identity for applications, which lasts until its process exits.
     sender: u64,
     /// Its identity in the mesh, which keeps the messages of one nonce in order.
     nonce: u64,
+    /// What the next message offers as a nonce.
+    next_nonce: u64,
+    /// Whether most new messages have a [`Token::Unreliable`].
+    pub(super) has_unreliable_token: bool,
     pub(super) workload: Option<Workload>,
     /// When the workload's next message is due.
     next_message_at: u64,
@@ -60,17 +73,14 @@ pub(super) struct Publisher {
     /// How many pauses daemons have asked for with 429, and with 503.
     pub(super) throttled: usize,
     pub(super) unavailable: usize,
-    /// What its next message follows. None until one is accepted.
-    last: Option<LastMessage>,
-    queue: PublishQueue,
-    window: ClientWindow,
-    stream: Stream,
-    /// It sends nothing before this time.
-    resumes_at: Option<u64>,
-    /// Since when the daemon has owed it an answer.
-    waiting_since: Option<u64>,
-    /// When it got the first 503 since the last accepted message.
-    refused_since: Option<u64>,
+    /// The number of its last message that was accepted or skipped.
+    last_number: u64,
+    queue: TopicQueue<Receipt>,
+    window: Window,
+    patience: Patience<Duration>,
+    /// What the receipts have noted since the last [`Self::record_progress`].
+    progress: Rc<RefCell<Vec<Progress>>>,
+    stream: StreamRecord,
     /// The daemon to which it last sent a message.
     last_daemon: Option<Host>,
     /// The process that this daemon had then.
@@ -87,35 +97,49 @@ impl Publisher {
         let nonce = network.random.stream("nonces").within(0..u64::MAX);
         Self {
             connection: connection.for_publishing(),
+            daemon: None,
             topic,
             sender: nonce,
             nonce,
+            next_nonce: nonce,
+            has_unreliable_token: false,
             workload,
             next_message_at: network.now,
-            last: None,
             caller: None,
             throttled: 0,
             unavailable: 0,
-            queue: PublishQueue::default(),
-            window: ClientWindow::new(1),
-            stream: Stream::Closed,
-            resumes_at: None,
-            waiting_since: None,
-            refused_since: None,
+            last_number: 0,
+            queue: TopicQueue::default(),
+            window: Window::default(),
+            patience: Patience::default(),
+            progress: Rc::default(),
+            stream: StreamRecord::default(),
             last_daemon: None,
             last_process: ProcessSet::EMPTY,
         }
     }
 
     /// Queues a new message.
-    pub(super) fn publish(&mut self, size: usize, network: &Network, truth: &mut GroundTruth) -> MessageIndex {
-        self.enqueue(size, None, network.now, truth)
+    pub(super) fn publish(&mut self, size: usize, network: &mut Network, truth: &mut GroundTruth) -> MessageIndex {
+        self.enqueue(size, None, network, truth)
     }
 
-    fn enqueue(&mut self, size: usize, call: Option<usize>, now: u64, truth: &mut GroundTruth) -> MessageIndex {
+    fn enqueue(
+        &mut self,
+        size: usize,
+        call: Option<usize>,
+        network: &mut Network,
+        truth: &mut GroundTruth,
+    ) -> MessageIndex {
         let index = truth.add_message(self.topic, self.sender, size);
+        let is_unreliable = self.has_unreliable_token && !network.random.stream("tokens").one_in(4);
+        let token = if is_unreliable { Token::Unreliable } else { Token::Lasting };
+        let nonce = PublisherNonce(self.next_nonce.into());
+        self.next_nonce = self.next_nonce.wrapping_add(1);
         let timeout_ms = self.caller.as_ref().map_or(DEFAULT_TIMEOUT_MS, |caller| caller.load.timeout_ms);
-        self.queue.push(Pending::new(index, size, call, now + timeout_ms));
+        let deadline = Duration::from_millis(network.now + timeout_ms);
+        let receipt = Receipt { index, call, progress: Rc::clone(&self.progress) };
+        self.queue.push(Pending::new(content(index, size), token, nonce, deadline, receipt));
         index
     }
 
@@ -129,11 +153,12 @@ impl Publisher {
         if let Some(caller) = &mut self.caller {
             caller.load.count = 0;
         }
-        self.queue = PublishQueue::default();
+        self.queue = TopicQueue::default();
+        self.last_number = 0;
         self.connection.close(network);
         self.handle_disconnect();
-        self.take_new_nonce(network);
-        self.sender = self.nonce;
+        self.sender = network.random.stream("nonces").within(0..u64::MAX);
+        self.next_nonce = self.sender;
     }
 
     fn wants_session(&self) -> bool {
@@ -142,15 +167,15 @@ impl Publisher {
 
     /// When it leaves its daemon, unless a frame comes first.
     fn leaves_at(&self) -> Option<u64> {
-        Some(self.waiting_since?.max(self.connection.received_at) + SILENCE_MS)
+        self.patience.silence_deadline(Duration::from_millis(self.connection.received_at)).map(to_ms)
     }
 
     pub(super) fn poll_timeout(&self) -> Option<u64> {
         let connection = self.connection.poll_timeout(self.wants_session());
         let next_message = self.workload.is_some().then_some(self.next_message_at);
         let next_call = self.caller.as_ref().and_then(Caller::next_call_at);
-        let timeouts =
-            [self.leaves_at(), self.queue.poll_timeout(), self.resumes_at, connection, next_message, next_call];
+        let queue = self.queue.poll_timeout().map(to_ms);
+        let timeouts = [self.leaves_at(), queue, connection, next_message, next_call];
         timeouts.into_iter().flatten().min()
     }
 
@@ -159,94 +184,140 @@ impl Publisher {
         self.run_workload(network, truth);
         let wants_session = self.wants_session();
         match self.connection.handle(input, wants_session, network) {
-            Some(Notice::Established(_)) => self.window = ClientWindow::new(self.connection.max_inflight),
-            Some(Notice::Started(_)) => self.stream = Stream::Open,
-            Some(Notice::Frame(frame)) if frame.code == 200 && !frame.flags.has(Flags::END) => {
-                let id = MessageId(frame.payload[..].try_into().unwrap());
-                self.handle_accepted(id, network, truth);
+            Some(Notice::Established(_)) => {
+                self.daemon = self.connection.daemon();
+                self.window = Window::new(self.connection.max_inflight);
             }
-            Some(Notice::Frame(frame)) if is_too_late(&frame) => self.handle_too_late(network, truth),
-            Some(Notice::Frame(frame)) => self.handle_rejection(&frame, network),
+            Some(Notice::Frame(frame)) => self.handle_frame(&frame, network, truth),
             Some(Notice::Lost) => self.handle_disconnect(),
-            Some(Notice::Pong(_) | Notice::Finished(_)) | None => {}
+            Some(Notice::Started(_) | Notice::Pong(_) | Notice::Finished(_)) | None => {}
         }
         self.run_caller(network, truth);
         self.transmit(network, truth);
-        let is_waiting = self.queue.in_flight() > 0 || self.stream == Stream::Opening;
-        self.waiting_since = is_waiting.then_some(self.waiting_since.unwrap_or(network.now));
+        self.patience.set_waiting(self.queue.is_waiting(), time(network));
     }
 
     fn handle_deadlines(&mut self, network: &mut Network, truth: &mut GroundTruth) {
-        let now = network.now;
-        self.resumes_at = self.resumes_at.filter(|at| now < *at);
-        if self.leaves_at().is_some_and(|at| at <= now) {
+        if self.leaves_at().is_some_and(|at| at <= network.now) {
             self.leave(network);
         }
-        while self.queue.poll_timeout().is_some_and(|at| at <= now) {
-            let (call, size) = self.queue.time_out();
-            let given_up = self.queue.give_up();
-            if given_up > 0 {
-                self.skip_numbers(given_up, network, truth);
-            }
-            if let Some(caller) = &mut self.caller {
-                caller.timeouts += 1;
-                self.enqueue(size, call, now, truth);
+        self.queue.handle_timeout(None, time(network));
+        self.record_progress(network, truth);
+    }
+
+    fn handle_frame(&mut self, frame: &Frame, network: &mut Network, truth: &mut GroundTruth) {
+        self.check_answer(frame, network.now, truth);
+        let inflight = self.queue.inflight();
+        let load = self.queue.handle_frame(frame, time(network)).unwrap();
+        self.record_progress(network, truth);
+        self.window.handle_load(load);
+        if load == Load::Busy {
+            self.throttled += usize::from(frame.code == 429);
+            self.unavailable += usize::from(frame.code == 503);
+        }
+        let next = self.patience.handle_answer(frame, load, inflight, time(network));
+        if next == Next::Leave {
+            self.leave(network);
+        }
+        if load == Load::Accepted {
+            self.connection.reset_backoff();
+            if self.queue.is_empty() && self.workload.is_some_and(|workload| workload.sends_once) {
+                self.exit(network);
             }
         }
     }
 
-    /// A repeated message comes after later ones. That is justified only if a daemon may have evicted it meanwhile. The
-    /// library then gives up all that it has sent.
-    fn handle_too_late(&mut self, network: &mut Network, truth: &mut GroundTruth) {
-        let now = network.now;
-        let Some(index) = self.queue.oldest_repeat() else { panic!("{now}: a message that is no repeat is too late") };
-        let loss = truth.loss(index, truth.log_filled_since(), ProcessSet::ALL, now);
-        assert!(matches!(loss, Some(Loss::Expired | Loss::Evicted)), "{now}: message {index} is too late: {loss:?}");
-        let given_up = self.queue.give_up_unanswered();
-        self.skip_numbers(given_up, network, truth);
-    }
-
-    /// Goes on after it has given up messages that may have been accepted.
-    fn skip_numbers(&mut self, given_up: usize, network: &mut Network, truth: &mut GroundTruth) {
-        trace!(network, "publisher {:x} gives up {given_up} messages on {}", self.nonce, self.topic);
-        self.connection.end_stream(network);
-        self.stream = Stream::Closed;
-        let Some(last) = self.last else { return self.take_new_nonce(network) };
-        self.last = Some(last.skip(given_up as u64));
-        truth.handle_given_up(self.topic, network.now);
-    }
-
-    /// The daemon has rejected a message or the stream, or has ended the stream.
-    fn handle_rejection(&mut self, frame: &Frame, network: &mut Network) {
-        let has_ended = frame.flags.has(Flags::END);
-        let is_cut_off = has_ended && self.queue.in_flight() > 0;
-        if has_ended || !self.queue.is_interrupted() {
-            self.pause(frame, network.now);
+    /// Checks that the daemon may give this answer.
+    fn check_answer(&mut self, frame: &Frame, now: u64, truth: &mut GroundTruth) {
+        let stream = &mut self.stream;
+        if frame.code == 401 {
+            assert!(stream.may_expire, "{now}: a lasting token is rejected");
+            truth.coverage.expiries_in_flight += u64::from(!stream.unanswered.is_empty());
         }
-        if has_ended {
-            self.stream = Stream::Closed;
-            self.queue.requeue();
+        if frame.flags.has(Flags::END) || frame.code == WINDOW_CODE {
+            return;
+        }
+        // The first answer is that to the START.
+        let Some(index) = stream.unanswered.pop_front() else { return };
+        if frame.code == 200 {
+            assert_eq!(stream.behind_rejection, 0, "{now}: message {index} is accepted behind a rejected one");
         } else {
-            self.queue.handle_rejected();
+            stream.behind_rejection = stream.unanswered.len();
         }
-        if frame.code == 503 {
-            let refused_since = *self.refused_since.get_or_insert(network.now);
-            if is_cut_off || refused_since + MAX_REFUSED_MS <= network.now {
-                self.leave(network);
-            }
+        // A repeat comes after later messages. That is justified only if a daemon may have evicted it meanwhile.
+        if is_too_late(frame) {
+            let loss = truth.loss(index, truth.log_filled_since(), ProcessSet::ALL, now);
+            assert!(
+                matches!(loss, Some(Loss::Expired | Loss::Evicted)),
+                "{now}: message {index} is too late: {loss:?}"
+            );
         }
     }
 
-    fn pause(&mut self, frame: &Frame, now: u64) {
-        let mut pause_ms = REOPEN_AFTER_MS;
-        if frame.code >= 400 {
-            let body = parse::<ErrorBody>(&frame.payload).unwrap();
-            pause_ms = body.retry_after_ms.expect("without a time to wait, the library gives the message up");
-            self.window.handle_busy();
+    /// Tells the ground truth and the application what the queue has done.
+    fn record_progress(&mut self, network: &mut Network, truth: &mut GroundTruth) {
+        for progress in self.progress.take() {
+            match progress {
+                Progress::Sent(index) => self.record_sent(index, network.now, truth),
+                Progress::Accepted(index, id) => self.record_accepted(index, id, network, truth),
+                Progress::Finished { index, call, result: Ok(_) } => {
+                    if let Some(caller) = &mut self.caller
+                        && let Some(call) = call
+                    {
+                        caller.handle_accepted(call, index);
+                    }
+                }
+                Progress::Finished { index, call, result: Err(failure) } => {
+                    self.record_failure(index, &failure, network, truth);
+                    if let Some(caller) = &mut self.caller {
+                        caller.timeouts += 1;
+                        self.enqueue(truth.messages[index].size, call, network, truth);
+                    }
+                }
+            }
         }
-        self.resumes_at = Some(now + pause_ms);
-        self.throttled += usize::from(frame.code == 429);
-        self.unavailable += usize::from(frame.code == 503);
+        if let Some(last) = self.queue.last()
+            && last.number > self.last_number
+        {
+            trace!(network, "publisher {:x} skips the numbers up to {} on {}", self.nonce, last.number, self.topic);
+            self.last_number = last.number;
+            truth.handle_given_up(self.topic, network.now);
+        }
+    }
+
+    fn record_sent(&mut self, index: MessageIndex, now: u64, truth: &mut GroundTruth) {
+        self.stream.unanswered.push_back(index);
+        // The nonce may have changed while the message waited.
+        truth.messages[index].publisher = self.nonce;
+        truth.handle_sent(index, now);
+        self.note_daemon(self.daemon.unwrap(), now, truth);
+    }
+
+    fn record_accepted(&mut self, index: MessageIndex, id: MessageId, network: &Network, truth: &mut GroundTruth) {
+        trace!(network, "message {index} on {} is accepted by daemon {:?}", self.topic, self.last_daemon);
+        truth.handle_accepted(index, id, network.now);
+        self.last_number += 1;
+    }
+
+    fn record_failure(
+        &self,
+        index: MessageIndex,
+        failure: &Failure<Rejected>,
+        network: &Network,
+        truth: &mut GroundTruth,
+    ) {
+        let now = network.now;
+        trace!(network, "message {index} on {} fails: {failure:?}", self.topic);
+        match failure {
+            Failure::Unknown(_) => return,
+            Failure::Rejected(rejected) => {
+                assert_eq!(rejected.code(), 401, "{now}: message {index}, which is no repeat, gets {rejected}");
+                truth.coverage.expired_tokens += 1;
+            }
+            Failure::Token(_) => truth.coverage.unreadable_tokens += 1,
+            Failure::Unavailable(_) | Failure::Closed => {}
+        }
+        truth.handle_refused(index, now);
     }
 
     fn leave(&mut self, network: &mut Network) {
@@ -255,18 +326,16 @@ impl Publisher {
     }
 
     fn handle_disconnect(&mut self) {
-        self.stream = Stream::Closed;
-        self.resumes_at = None;
-        self.waiting_since = None;
-        self.refused_since = None;
-        self.queue.requeue();
+        self.daemon = None;
+        self.patience = Patience::default();
+        self.queue.handle_disconnect();
     }
 
     fn run_caller(&mut self, network: &mut Network, truth: &mut GroundTruth) {
         while let Some(caller) = &mut self.caller
             && let Some((call, size)) = caller.poll_call(network.now, &mut network.random)
         {
-            self.enqueue(size, Some(call), network.now, truth);
+            self.enqueue(size, Some(call), network, truth);
         }
     }
 
@@ -282,63 +351,50 @@ impl Publisher {
         self.publish(size, network, truth);
     }
 
-    fn start_stream(&mut self, network: &mut Network) {
-        let operation = Operation::Publish {
-            topic: self.topic.parse().unwrap(),
-            nonce: Some(PublisherNonce(self.nonce.into())),
-            after: self.last,
-        };
-        self.connection.start(json(&operation), network);
-        self.stream = Stream::Opening;
-    }
-
-    fn last_number(&self) -> u64 {
-        self.last.map_or(0, |last| last.number)
-    }
-
-    fn handle_accepted(&mut self, id: MessageId, network: &mut Network, truth: &mut GroundTruth) {
-        let Pending { index, call, .. } = self.queue.handle_accepted();
-        trace!(network, "message {index} on {} is accepted by daemon {:?}", self.topic, self.last_daemon);
-        truth.handle_accepted(index, id, network.now);
-        self.last = Some(LastMessage { number: self.last_number() + 1, id });
-        self.window.handle_accepted();
-        self.refused_since = None;
-        self.connection.reset_backoff();
-        if let Some(caller) = &mut self.caller
-            && let Some(call) = call
-        {
-            caller.handle_accepted(call, index);
-        }
-        if self.queue.is_empty() && self.workload.is_some_and(|workload| workload.sends_once) {
-            self.exit(network);
-        }
-    }
-
-    fn take_new_nonce(&mut self, network: &mut Network) {
-        self.nonce = network.random.stream("nonces").within(0..u64::MAX);
-        self.last = None;
-        self.last_daemon = None;
-    }
-
     fn transmit(&mut self, network: &mut Network, truth: &mut GroundTruth) {
-        let Some(daemon) = self.connection.daemon() else { return };
-        if self.queue.is_empty() || self.resumes_at.is_some() {
+        if self.daemon.is_none() || self.queue.is_empty() {
             return;
         }
-        if self.stream == Stream::Closed {
-            self.start_stream(network);
-            return;
-        }
+        let topic: Topic = self.topic.parse().unwrap();
         loop {
-            let number = self.last_number() + self.queue.in_flight() as u64 + 1;
-            let Some(message) = self.queue.poll_transmit(&self.window) else { return };
-            // The nonce may have changed while the message waited.
-            truth.messages[message.index].publisher = self.nonce;
-            truth.handle_sent(message.index, network.now);
-            for record in message.records(number) {
-                self.connection.send(record.clone(), network);
+            // The simulated socket takes any number of bytes, and no other topic has a probe.
+            let capacity = if self.window.is_full(self.queue.inflight()) { Capacity::Chunks } else { Capacity::Probe };
+            let Some(transmit) = self.queue.poll_transmit(&topic, capacity, time(network)) else { return };
+            match transmit {
+                Transmit::Open(token, operation) => self.open_stream(token, &operation, network),
+                Transmit::Message((), records) | Transmit::Chunks((), records) => {
+                    self.send(Flags::REQ, records, network)
+                }
+                Transmit::Probe((), records) => {
+                    truth.coverage.probes += 1;
+                    self.send(Flags::REQ | Flags::ACK_REQ, records, network);
+                }
+                Transmit::Close(()) => self.connection.end_stream(network),
             }
-            self.note_daemon(daemon, network.now, truth);
+            self.record_progress(network, truth);
+        }
+    }
+
+    fn open_stream(&mut self, token: Token, operation: &Operation, network: &mut Network) {
+        let Some(bytes) = read_token(token, network) else {
+            self.queue.handle_token_error("the token is unreadable");
+            return;
+        };
+        let Operation::Publish { nonce: Some(nonce), .. } = operation else { panic!("{operation:?}") };
+        let nonce = u64::try_from(nonce.0).unwrap();
+        if nonce != self.nonce {
+            self.nonce = nonce;
+            self.last_daemon = None;
+        }
+        self.connection.start_with_token(bytes, json(operation), network);
+        self.queue.handle_opened((), token);
+        self.stream = StreamRecord { may_expire: token == Token::Unreliable, ..StreamRecord::default() };
+    }
+
+    fn send(&mut self, flags: Flags, records: Vec<SplitPayload>, network: &mut Network) {
+        for SplitPayload { head, tail } in records {
+            let payload = if tail.is_empty() { head } else { [head, tail].concat().into() };
+            self.connection.send_with_flags(flags, payload, network);
         }
     }
 
@@ -354,4 +410,25 @@ impl Publisher {
         self.last_daemon = Some(daemon);
         self.last_process = process;
     }
+}
+
+/// None if the token is unreadable.
+fn read_token(token: Token, network: &mut Network) -> Option<Bytes> {
+    if token == Token::Lasting {
+        return Some(Bytes::new());
+    }
+    let random = network.random.stream("tokens");
+    match random.index(8) {
+        0 => None,
+        1 => Some(expiring_token(network.now)),
+        _ => Some(expiring_token(network.now + random.within(1_000..4_000))),
+    }
+}
+
+fn time(network: &Network) -> Duration {
+    Duration::from_millis(network.now)
+}
+
+fn to_ms(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap()
 }

@@ -25,6 +25,11 @@ impl Random {
         self.streams.entry(purpose).or_insert_with(|| Self::new(derive_seed(self.seed, purpose)))
     }
 
+    /// The generator itself, for the product's code.
+    pub(super) fn jitter(&mut self) -> &mut Jitter {
+        &mut self.generator
+    }
+
     pub(super) fn within(&mut self, range: Range<u64>) -> u64 {
         range.start + self.generator.below(range.end - range.start)
     }

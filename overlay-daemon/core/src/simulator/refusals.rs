@@ -28,8 +28,11 @@ pub(super) struct Refusals {
 
 impl Refusals {
     pub(super) fn handle_frame_to_client(&mut self, frame: &Frame) {
+        if frame.code < 400 {
+            return;
+        }
         let reason = match frame.code {
-            ..400 => return,
+            401 => Reason::Auth,
             429 => Reason::Quota,
             503 => Reason::Degraded,
             _ => Reason::Protocol,

@@ -1,8 +1,13 @@
+//! A topic's queue with the client's callers, tickets and errors.
+
 use std::sync::Arc;
 
 use bytes::Bytes;
-use overlay_protocol::frame::AppProto;
-use overlay_protocol::identity::TenantId;
+use overlay_protocol::client::publisher::{Capacity, Load, Pending, TopicQueue, Transmit};
+use overlay_protocol::control::{LastMessage, Operation};
+use overlay_protocol::frame::{AppProto, Flags};
+use overlay_protocol::identity::{TenantId, Topic};
+use overlay_protocol::message::PublisherNonce;
 use overlay_protocol::rejection;
 use overlay_protocol::status::Status;
 
@@ -19,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A queue and the daemon's side of its stream.
 struct Test {
-    queue: TopicQueue,
+    queue: TopicQueue<Caller>,
     topic: Topic,
     backlog: Arc<Backlog>,
     when_throttled: WhenThrottled,
@@ -45,22 +50,22 @@ impl Test {
     }
 
     fn publish(&mut self, payload: impl Into<Bytes>, token: &'static str) -> Answer {
+        self.publish_within(payload, token, TIMEOUT)
+    }
+
+    fn publish_within(&mut self, payload: impl Into<Bytes>, token: &'static str, timeout: Duration) -> Answer {
         let (answer, answered) = oneshot::channel();
         self.nonces += 1;
-        self.queue.push(Pending {
-            content: OutgoingMessage::new(self.topic.clone(), payload).content().unwrap(),
-            token: Token::Fixed(FixedToken::parse(format!("{token}..").as_bytes()).unwrap()),
-            nonce: PublisherNonce(self.nonces),
-            deadline: self.now + TIMEOUT,
-            answer: Some(answer),
-            may_be_accepted: false,
-            needs_probe: false,
-            ticket: self.backlog.test_ticket((TenantId(0), self.topic.clone()), TIMEOUT, self.when_throttled, self.now),
-        });
+        let content = OutgoingMessage::new(self.topic.clone(), payload).content().unwrap();
+        let token = Token::Fixed(FixedToken::parse(format!("{token}..").as_bytes()).unwrap());
+        let ticket =
+            self.backlog.test_ticket((TenantId(0), self.topic.clone()), timeout, self.when_throttled, self.now);
+        let caller = Caller::new(answer, ticket);
+        self.queue.push(Pending::new(content, token, PublisherNonce(self.nonces), self.now + timeout, caller));
         answered
     }
 
-    fn transmit(&mut self) -> Option<Transmit> {
+    fn transmit(&mut self) -> Option<Transmit<Caller>> {
         self.queue.poll_transmit(&self.topic, Capacity::Probe, self.now)
     }
 
@@ -256,7 +261,7 @@ fn after_an_accepted_message_a_timeout_skips_numbers_and_keeps_the_publisher() {
         test.pass(TIMEOUT);
         assert!(matches!(test.transmit(), Some(Transmit::Close(_))));
         let _next = test.publish(payload, "t");
-        assert_eq!(test.queue.last, Some(LastMessage { number: number - 1, id: MessageId::given_up(1) }));
+        assert_eq!(test.queue.last(), Some(LastMessage { number: number - 1, id: MessageId::given_up(1) }));
         assert_eq!(test.open(), (1, number - 1));
         test.opened();
         assert_eq!(test.sent(), numbered(number, [payload]));
@@ -273,7 +278,7 @@ fn a_message_that_was_refused_for_certain_takes_no_number() {
     test.accept(1);
     test.reject(Status::QuotaExhausted, false);
     test.pass(TIMEOUT);
-    assert_eq!(test.queue.last, Some(LastMessage { number: 1, id: MessageId([1; 32]) }));
+    assert_eq!(test.queue.last(), Some(LastMessage { number: 1, id: MessageId([1; 32]) }));
 }
 
 /// A daemon that is busy says nothing about what an earlier one has accepted.
@@ -338,8 +343,7 @@ fn an_expired_token_is_read_again() {
 fn a_message_that_was_given_up_and_then_rejected_is_gone() {
     let mut test = Test::new();
     let mut hasty = test.publish("a", "t");
-    let mut patient = test.publish("b", "t");
-    test.queue.queued[1].deadline += TIMEOUT;
+    let mut patient = test.publish_within("b", "t", 2 * TIMEOUT);
     test.open();
     test.opened();
     test.sent();
@@ -355,8 +359,7 @@ fn a_message_that_was_given_up_and_then_rejected_is_gone() {
 #[test]
 fn every_message_has_its_own_deadline() {
     let mut test = Test::new();
-    let mut patient = test.publish("a", "t");
-    test.queue.queued[0].deadline += TIMEOUT;
+    let mut patient = test.publish_within("a", "t", 2 * TIMEOUT);
     let mut hasty = test.publish("b", "t");
     assert_eq!(test.queue.poll_timeout(), Some(test.now + TIMEOUT));
     test.pass(TIMEOUT);

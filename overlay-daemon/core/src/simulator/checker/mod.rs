@@ -149,6 +149,7 @@ impl Checker {
         if let Err(fault) = self.response.insert(index, arrival, truth) {
             panic!("{now}: {name} gets {fault}: {index} {:?}", truth.messages[index]);
         }
+        truth.handle_delivered(index, now);
         self.delivered.insert(index);
         self.arrivals.push((index, now));
     }

@@ -2,6 +2,7 @@
 
 use overlay_protocol::config::Profile;
 
+use super::figures::Figures;
 use super::judge::Bounds;
 use super::scene::{Impairment, MBIT, MIB, Mesh, Role, Scene, directed};
 use crate::simulator::load::Load;
@@ -96,13 +97,13 @@ fn nine() -> Mesh {
 }
 
 /// Adds a quiet publisher and values to the load. `rate` counts only the messages of the others.
-fn judge_crowd(mut scene: Scene, ms: u64, rate: f64) {
+fn judge_crowd(mut scene: Scene, ms: u64, rate: f64) -> Figures {
     scene.run(15_000);
     scene.add_quiet(0);
     scene.add_values(0);
     scene.measure(ms);
     let unready = scene.mesh.daemons / 2;
-    scene.judge(Bounds { rate: rate + 1.0, unready, ..Bounds::OVERLOAD });
+    scene.judge(Bounds { rate: rate + 1.0, unready, ..Bounds::OVERLOAD })
 }
 
 #[test]
@@ -127,7 +128,8 @@ fn publishers_on_one_side_of_a_ring_are_slowed_down() {
 fn publishers_of_large_messages_are_slowed_down() {
     let mut scene = directed(nine());
     scene.add_greedy(0..9, &[500_000]);
-    judge_crowd(scene, 45_000, 1.8);
+    let figures = judge_crowd(scene, 45_000, 1.8);
+    assert!(figures.probes > 0, "no throttled message has asked before its upload");
 }
 
 /// Each offers only 7 kB a second. Together, they offer twice what the two sessions to the rest of the ring carry, even

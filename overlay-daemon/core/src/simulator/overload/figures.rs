@@ -43,6 +43,7 @@ pub(super) struct Figures {
     throttled: usize,
     unavailable: usize,
     timeouts: usize,
+    pub(super) probes: u64,
     pub(super) unready: usize,
     not_current_percent: usize,
 }
@@ -58,6 +59,7 @@ impl fmt::Display for Figures {
         write!(f, "steady {}, large {}, ", seconds(self.steady_ms), seconds(self.large_ms))?;
         write!(f, "value {}, stall {}; ", seconds(self.value_ms), seconds(self.stall_ms))?;
         write!(f, "429 {}, 503 {}, timeouts {}; ", self.throttled, self.unavailable, self.timeouts)?;
+        write!(f, "probes {}; ", self.probes)?;
         write!(f, "unready {}, not current {} %", self.unready, self.not_current_percent)
     }
 }
@@ -92,6 +94,7 @@ impl Scene {
             useful_percent: f64::INFINITY,
             rate: f64::INFINITY,
             accepted: self.world.truth.accepted.len(),
+            probes: self.world.truth.coverage.probes,
             recovery_ms: self.world.now() - end.at,
             unready: self.samples.most_unready,
             not_current_percent: 100 * self.samples.not_current / self.samples.total,

@@ -1,4 +1,4 @@
-//! Asks a daemon whether it would take a large message, before the upload (P-2). Without I/O.
+//! Asks a daemon whether it would take a large message, before the upload (P-2).
 //!
 //! A *probe* is the beginning of a message, with the flag ACK_REQ. A daemon answers that flag with the
 //! stream's window, after any rejection of the frame. So a window without a rejection before it means "go on".
@@ -6,12 +6,11 @@
 //! But a rejection waits for the answers to earlier messages, and a window does not. So behind such messages, the probe
 //! includes the first chunk: the window then shows whether the daemon has kept it.
 
-use overlay_protocol::frame::{CHUNK_BYTES, MAX_MESSAGE_BYTES};
-
-use crate::connection::send_queue::SplitPayload;
+use super::content::SplitPayload;
+use crate::frame::{CHUNK_BYTES, MAX_MESSAGE_BYTES};
 
 /// The code of the answer to ACK_REQ.
-pub(super) const WINDOW_CODE: u16 = 206;
+pub const WINDOW_CODE: u16 = 206;
 
 /// The state of a stream's newest message, while only its beginning is sent. Nothing may follow it meanwhile.
 #[derive(Debug)]

@@ -1,26 +1,17 @@
-//! The messages that wait to be accepted on one topic, and what the daemon knows of their publisher. Without I/O.
-//!
-//! A publisher numbers its messages on a topic, and repeats those without an answer under the same numbers, in another
-//! session if need be. So subscribers get each of them once, and in order.
+//! The messages that wait to be accepted on one topic, and what the daemon knows of their publisher.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use overlay_protocol::control::{LastMessage, Operation};
-use overlay_protocol::frame::{Flags, Frame};
-use overlay_protocol::identity::Topic;
-use overlay_protocol::message::{MessageId, PublisherNonce};
-use tokio::sync::oneshot;
-use tokio::time::Instant;
-
-use super::backlog::Ticket;
-use super::message::Content;
+use super::content::SplitPayload;
+use super::pending::Pending;
 use super::probe::{Probe, WINDOW_CODE};
-use super::throttle::is_debt;
-use crate::connection::send_queue::SplitPayload;
-use crate::connection::session::StreamId;
-use crate::error::{PublishError, Rejection, SessionError};
-use crate::token::Token;
+use super::waiter::{ErrorAnswer, Failure, Waiter};
+use super::window::Load;
+use crate::control::{LastMessage, Operation};
+use crate::frame::{Flags, Frame};
+use crate::identity::Topic;
+use crate::message::{MessageId, PublisherNonce};
 
 /// How long to wait before another stream is opened, if the daemon ended the last one and doesn't say how long.
 const REOPEN_AFTER: Duration = Duration::from_millis(100);
@@ -28,63 +19,23 @@ const REOPEN_AFTER: Duration = Duration::from_millis(100);
 const NO_ANSWER: &str = "the daemon did not answer. If its links are full, allow more time or raise \
                          gossip.burst_frames (spec.gossip.burstFrames)";
 
-/// A message that waits to be accepted.
-#[derive(Debug)]
-pub(crate) struct Pending {
-    pub(crate) content: Content,
-    /// Allows publishing it.
-    pub(crate) token: Token,
-    /// Names the publisher, if this message begins a new one.
-    pub(crate) nonce: PublisherNonce,
-    /// When its caller gets an answer at the latest.
-    pub(crate) deadline: Instant,
-    /// For the caller. `None` once that has an answer.
-    pub(crate) answer: Option<oneshot::Sender<Result<MessageId, PublishError>>>,
-    /// A daemon may have accepted it, and its answer was lost.
-    pub(crate) may_be_accepted: bool,
-    /// It is large, and was waiting when the daemon asked for a pause.
-    pub(crate) needs_probe: bool,
-    /// Its share of what may wait.
-    pub(crate) ticket: Ticket,
-}
-
-impl Pending {
-    fn finish(&mut self, result: Result<MessageId, PublishError>) {
-        // An application that doesn't wait for the answer has dropped its receiver.
-        let _ = self.answer.take().map(|answer| answer.send(result));
-    }
-
-    /// Gives up, though a daemon may have accepted it.
-    fn finish_unknown(&mut self, reason: &str) {
-        self.finish(Err(PublishError::Unknown(reason.to_owned())));
-    }
-
-    fn is_due(&self, now: Instant) -> bool {
-        self.answer.is_some() && self.deadline <= now
-    }
-}
-
-impl Drop for Pending {
-    /// Without an answer, the caller would take the message for one that was never sent.
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            self.finish_unknown("the publishing task has panicked");
-        }
-    }
-}
+/// How an answer violates the protocol. The session must end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidAnswer(pub &'static str);
 
 /// The stream on which the messages of a topic are sent.
 #[derive(Debug)]
-struct Stream {
-    id: StreamId,
-    token: Token,
+struct Stream<W: Waiter> {
+    id: W::StreamId,
+    token: W::Token,
     is_open: bool,
     probe: Option<Probe>,
 }
 
 /// What the session can take now. Each includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Capacity {
+pub enum Capacity {
     /// Only a START or an END.
     Control,
     /// The rest of a message that is in flight.
@@ -97,84 +48,99 @@ pub(crate) enum Capacity {
 
 /// What a [`TopicQueue`] wants to send.
 #[derive(Debug)]
-pub(super) enum Transmit {
+pub enum Transmit<W: Waiter> {
     /// The START of a stream. Tell [`TopicQueue::handle_opened`] its number.
-    Open(Token, Operation),
+    Open(W::Token, Operation),
     /// A message, in one or more records.
-    Message(StreamId, Vec<SplitPayload>),
+    Message(W::StreamId, Vec<SplitPayload>),
     /// The first records of a message, each with ACK_REQ.
-    Probe(StreamId, Vec<SplitPayload>),
+    Probe(W::StreamId, Vec<SplitPayload>),
     /// The other records of that message.
-    Chunks(StreamId, Vec<SplitPayload>),
+    Chunks(W::StreamId, Vec<SplitPayload>),
     /// The END of a stream.
-    Close(StreamId),
+    Close(W::StreamId),
 }
 
-/// What an answer says about the load of the daemon.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Load {
-    /// It accepted a message.
-    Accepted,
-    /// It is busy.
-    Busy,
-    /// Nothing.
-    Unknown,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct TopicQueue {
+/// The messages of one topic, from the call that publishes them to its result.
+///
+/// After each `handle_*` and [`Self::push`], call [`Self::poll_transmit`] until it has nothing, if there is a session.
+#[derive(Debug)]
+pub struct TopicQueue<W: Waiter> {
     /// `None` until a message is sent, and again if that is given up before any was accepted.
     nonce: Option<PublisherNonce>,
     /// What the next message follows. `None` until one is accepted.
     last: Option<LastMessage>,
-    stream: Option<Stream>,
+    stream: Option<Stream<W>>,
     /// A stream that needs an END.
-    abandoned: Option<StreamId>,
-    queued: VecDeque<Pending>,
+    abandoned: Option<W::StreamId>,
+    queued: VecDeque<Pending<W>>,
     /// Messages that were sent on the stream and have no answer, oldest first.
-    inflight: VecDeque<Pending>,
+    inflight: VecDeque<Pending<W>>,
     /// The daemon rejected a message, and rejects those in flight behind it too.
     is_interrupted: bool,
     /// Rejected messages. They are sent again once everything in flight has its answer.
-    retries: Vec<Pending>,
+    retries: Vec<Pending<W>>,
     /// Nothing is sent before this time.
-    resume_at: Option<Instant>,
+    resume_at: Option<W::Time>,
     /// Why messages wait.
-    last_rejection: Option<Rejection>,
+    last_rejection: Option<W::Rejection>,
 }
 
-impl TopicQueue {
-    pub(crate) fn push(&mut self, message: Pending) {
+impl<W: Waiter> Default for TopicQueue<W> {
+    fn default() -> Self {
+        Self {
+            nonce: None,
+            last: None,
+            stream: None,
+            abandoned: None,
+            queued: VecDeque::new(),
+            inflight: VecDeque::new(),
+            is_interrupted: false,
+            retries: Vec::new(),
+            resume_at: None,
+            last_rejection: None,
+        }
+    }
+}
+
+impl<W: Waiter> TopicQueue<W> {
+    /// Adds a message behind the others.
+    pub fn push(&mut self, message: Pending<W>) {
         self.queued.push_back(message);
     }
 
     /// Whether nothing waits.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.queued.is_empty() && self.inflight.is_empty() && self.retries.is_empty() && self.abandoned.is_none()
     }
 
+    /// What the next message follows: the last one that was accepted or given up. `None` until one is accepted.
+    pub fn last(&self) -> Option<LastMessage> {
+        self.last
+    }
+
     /// Messages in flight.
-    pub(super) fn inflight(&self) -> usize {
+    pub fn inflight(&self) -> usize {
         self.inflight.len()
     }
 
     /// Whether the daemon owes it an answer.
-    pub(super) fn is_waiting(&self) -> bool {
+    pub fn is_waiting(&self) -> bool {
         !self.inflight.is_empty() || self.stream.as_ref().is_some_and(|stream| !stream.is_open) || self.is_probing()
     }
 
     /// Whether a probe lacks its answer, or the chunks that are to follow it.
-    pub(super) fn is_probing(&self) -> bool {
+    pub fn is_probing(&self) -> bool {
         matches!(self.stream, Some(Stream { probe: Some(Probe::Sent { .. } | Probe::Admitted(_)), .. }))
     }
 
     /// Its stream, to close it while no message waits.
-    pub(super) fn take_stream(&mut self) -> Option<StreamId> {
+    pub fn take_stream(&mut self) -> Option<W::StreamId> {
         self.stream.take().map(|stream| stream.id)
     }
 
     /// What to send next.
-    pub(super) fn poll_transmit(&mut self, topic: &Topic, capacity: Capacity, now: Instant) -> Option<Transmit> {
+    pub fn poll_transmit(&mut self, topic: &Topic, capacity: Capacity, now: W::Time) -> Option<Transmit<W>> {
         if let Some(id) = self.abandoned.take() {
             return Some(Transmit::Close(id));
         }
@@ -215,7 +181,7 @@ impl TopicQueue {
             Some(stream) => {
                 let id = stream.id;
                 let mut message = self.queued.pop_front()?;
-                message.ticket.handle_sent(now);
+                message.waiter.handle_sent(now);
                 let number = self.last.map_or(0, |last| last.number) + self.inflight.len() as u64 + 1;
                 let mut records = message.content.records(number);
                 let transmit = if message.needs_probe {
@@ -231,33 +197,36 @@ impl TopicQueue {
     }
 
     /// The answer to a message that is too late, or will be when the application has paid its debt.
-    fn refusal(&self, message: &Pending, now: Instant) -> Option<PublishError> {
-        if let Some(debt) = self.last_rejection.as_ref().filter(|rejection| is_debt(rejection))
-            && let Some(paid_at) = self.resume_at.filter(|at| now < *at && message.ticket.is_due_before(*at))
+    fn refusal(&self, message: &Pending<W>, now: W::Time) -> Option<Failure<W::Rejection>> {
+        if let Some(debt) = self.last_rejection.as_ref().filter(|rejection| rejection.is_debt())
+            && let Some(paid_at) = self.resume_at.filter(|at| now < *at && message.waiter.is_due_before(*at))
         {
-            return Some(PublishError::Rejected(Rejection { retry_after: Some(paid_at - now), ..debt.clone() }));
+            return Some(Failure::Rejected(debt.with_retry_after(paid_at - now)));
         }
-        message.ticket.overdue(self.last_rejection.as_ref(), now)
+        message.waiter.refuse_late(self.last_rejection.as_ref(), now).map(Failure::Rejected)
     }
 
     /// The START from [`Self::poll_transmit`] was sent with this number.
-    pub(super) fn handle_opened(&mut self, id: StreamId, token: Token) {
+    pub fn handle_opened(&mut self, id: W::StreamId, token: W::Token) {
         self.stream = Some(Stream { id, token, is_open: false, probe: None });
     }
 
     /// The token for the next message can't be read.
-    pub(super) fn handle_token_error(&mut self, error: &str) {
+    pub fn handle_token_error(&mut self, error: &str) {
         if let Some(message) = self.queued.pop_front() {
-            self.give_up(message, PublishError::Token(error.to_owned()));
+            self.give_up(message, Failure::Token(error.to_owned()), error);
         }
     }
 
     /// Handles an answer on the stream.
-    pub(crate) fn handle_frame(&mut self, frame: &Frame, now: Instant) -> Result<Load, SessionError> {
+    ///
+    /// # Errors
+    /// The frame is no valid answer.
+    pub fn handle_frame(&mut self, frame: &Frame, now: W::Time) -> Result<Load, InvalidAnswer> {
         if !frame.flags.has(Flags::RESP) {
-            return Err(SessionError::Protocol("the daemon sent a publisher a frame that is not an answer"));
+            return Err(InvalidAnswer("the daemon sent a publisher a frame that is not an answer"));
         }
-        let rejection = (frame.code >= 400).then(|| Rejection::from_frame(frame));
+        let rejection = (frame.code >= 400).then(|| <W::Rejection as ErrorAnswer>::read(frame));
         let Some(stream) = &mut self.stream else { return Ok(Load::Unknown) };
         if frame.flags.has(Flags::END) {
             let was_open = stream.is_open;
@@ -281,18 +250,16 @@ impl TopicQueue {
         }
         let message = self.inflight.pop_front();
         self.end_rejected_probe();
-        let mut message =
-            message.ok_or(SessionError::Protocol("the daemon answered a message that was not published"))?;
+        let mut message = message.ok_or(InvalidAnswer("the daemon answered a message that was not published"))?;
         match rejection {
             Some(rejection) => Ok(self.handle_rejection(message, rejection, now)),
             None => {
-                let id = <[u8; 32]>::try_from(&frame.payload[..]).map_err(|_| {
-                    SessionError::Protocol("the daemon answered with a message id that is not 32 bytes")
-                })?;
+                let id = <[u8; 32]>::try_from(&frame.payload[..])
+                    .map_err(|_| InvalidAnswer("the daemon answered with a message id that is not 32 bytes"))?;
                 let id = MessageId(id);
                 self.last_rejection = None;
                 self.last = Some(LastMessage { number: self.last.map_or(0, |last| last.number) + 1, id });
-                message.ticket.handle_accepted(now);
+                message.waiter.handle_accepted(id, now);
                 message.finish(Ok(id));
                 Ok(Load::Accepted)
             }
@@ -309,12 +276,12 @@ impl TopicQueue {
     }
 
     /// The daemon rejected the START.
-    fn handle_refusal(&mut self, token: &Token, rejection: Option<Rejection>, now: Instant) -> Load {
+    fn handle_refusal(&mut self, token: &W::Token, rejection: Option<W::Rejection>, now: W::Time) -> Load {
         match rejection {
-            Some(rejection) if rejection.retry_after.is_none() => {
+            Some(rejection) if rejection.retry_after().is_none() => {
                 while self.queued.front().is_some_and(|message| message.token == *token) {
                     let Some(message) = self.queued.pop_front() else { break };
-                    self.give_up(message, PublishError::Rejected(rejection.clone()));
+                    self.give_up_rejected(message, rejection.clone());
                 }
                 Load::Unknown
             }
@@ -323,26 +290,26 @@ impl TopicQueue {
     }
 
     /// The daemon ended the stream, because the token has expired or no peer confirms messages.
-    fn handle_end(&mut self, rejection: Option<Rejection>, now: Instant) -> Load {
+    fn handle_end(&mut self, rejection: Option<W::Rejection>, now: W::Time) -> Load {
         self.requeue_unanswered();
         self.pause(rejection, now)
     }
 
-    fn handle_rejection(&mut self, mut message: Pending, rejection: Rejection, now: Instant) -> Load {
+    fn handle_rejection(&mut self, mut message: Pending<W>, rejection: W::Rejection, now: W::Time) -> Load {
         let is_first = !std::mem::replace(&mut self.is_interrupted, true);
-        if rejection.code == 401 {
+        if rejection.code() == 401 {
             // The token has expired. The next stream begins with the one that has replaced it, if any.
             self.inflight.push_front(message);
             self.abandon_stream();
             return Load::Unknown;
         }
-        let load = if rejection.code == 400 && message.needs_probe {
+        let load = if rejection.code() == 400 && message.needs_probe {
             // On a slow link, other topics may have delayed its chunks beyond the daemon's timeout.
             message.needs_probe = false;
             self.retries.push(message);
             Load::Unknown
-        } else if rejection.retry_after.is_none() {
-            self.give_up(message, PublishError::Rejected(rejection));
+        } else if rejection.retry_after().is_none() {
+            self.give_up_rejected(message, rejection);
             Load::Unknown
         } else {
             self.retries.push(message);
@@ -366,29 +333,31 @@ impl TopicQueue {
         }
     }
 
-    fn pause(&mut self, rejection: Option<Rejection>, now: Instant) -> Load {
-        let wait = rejection.as_ref().and_then(|rejection| rejection.retry_after);
+    fn pause(&mut self, rejection: Option<W::Rejection>, now: W::Time) -> Load {
+        let wait = rejection.as_ref().and_then(|rejection| rejection.retry_after());
         self.resume_at = Some(now + wait.unwrap_or(REOPEN_AFTER));
         self.last_rejection = rejection;
         if wait.is_some() { Load::Busy } else { Load::Unknown }
     }
 
-    /// A message can't be published. If an earlier daemon may have accepted it, its number is taken.
-    fn give_up(&mut self, mut message: Pending, error: PublishError) {
+    fn give_up_rejected(&mut self, message: Pending<W>, rejection: W::Rejection) {
+        let reason = another_attempt(&rejection);
+        self.give_up(message, Failure::Rejected(rejection), &reason);
+    }
+
+    /// A message can't be published. If an earlier daemon may have accepted it, its number is taken, and its waiter is
+    /// told `reason` in place of `error`.
+    fn give_up(&mut self, mut message: Pending<W>, error: Failure<W::Rejection>, reason: &str) {
         if message.may_be_accepted {
-            let reason = match &error {
-                PublishError::Rejected(rejection) => another_attempt(rejection),
-                other => other.to_string(),
-            };
-            message.finish_unknown(&reason);
+            message.finish_unknown(reason);
             self.skip_number();
-            self.give_up_unanswered(&reason);
+            self.give_up_unanswered(reason);
         }
         message.finish(Err(error));
     }
 
     /// The session has ended. Messages in flight will be repeated, in another one.
-    pub(super) fn handle_disconnect(&mut self) {
+    pub fn handle_disconnect(&mut self) {
         self.stream = None;
         self.abandoned = None;
         self.resume_at = None;
@@ -407,20 +376,20 @@ impl TopicQueue {
     fn requeue(&mut self) {
         self.is_interrupted = false;
         // Nobody waits for those that were given up, and the daemon has rejected them.
-        self.retries.retain(|message| message.answer.is_some() || message.may_be_accepted);
+        self.retries.retain(|message| message.is_awaited() || message.may_be_accepted);
         self.retries.drain(..).rev().for_each(|message| self.queued.push_front(message));
     }
 
     /// When to call [`Self::poll_transmit`] or [`Self::handle_timeout`] again.
-    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+    pub fn poll_timeout(&self) -> Option<W::Time> {
         let waiting = self.inflight.iter().chain(&self.retries).chain(&self.queued);
-        let deadlines = waiting.filter(|message| message.answer.is_some()).map(|message| message.deadline);
+        let deadlines = waiting.filter_map(|message| message.deadline);
         let resume_at = if self.queued.is_empty() { None } else { self.resume_at };
         deadlines.chain(resume_at).min()
     }
 
     /// Answers the callers whose time is over. `reason` says why there is no session.
-    pub(crate) fn handle_timeout(&mut self, reason: Option<&str>, now: Instant) {
+    pub fn handle_timeout(&mut self, reason: Option<&str>, now: W::Time) {
         self.resume_at = self.resume_at.filter(|at| now < *at);
         if self.poll_timeout().is_none_or(|at| now < at) {
             return;
@@ -435,7 +404,11 @@ impl TopicQueue {
         // Messages that a daemon may have keep their number while callers wait for messages behind them.
         let last = self.last_rejection.clone();
         self.fail_unsent(|message| {
-            message.is_due(now).then(|| message.ticket.timed_out(&unsent_reason, last.as_ref(), now))
+            if !message.is_due(now) {
+                return None;
+            }
+            let refusal = message.waiter.refuse_late(last.as_ref(), now);
+            Some(refusal.map_or_else(|| Failure::Unavailable(unsent_reason.clone()), Failure::Rejected))
         });
         for message in self.inflight.iter_mut().chain(&mut self.retries).chain(&mut self.queued) {
             if message.is_due(now) {
@@ -444,26 +417,26 @@ impl TopicQueue {
         }
         let possibly_accepted = self.queued.iter().chain(&self.retries).filter(|message| message.may_be_accepted);
         let mut sent = self.inflight.iter().chain(possibly_accepted).peekable();
-        if sent.peek().is_some() && sent.all(|message| message.answer.is_none()) {
+        if sent.peek().is_some() && sent.all(|message| !message.is_awaited()) {
             self.give_up_unanswered(&unanswered_reason);
         }
     }
 
     /// Answers the callers whose messages the quota won't admit in time.
-    pub(super) fn handle_throttled(&mut self, now: Instant) {
-        self.fail_unsent(|message| message.ticket.refusal(now));
+    pub fn handle_throttled(&mut self, now: W::Time) {
+        self.fail_unsent(|message| message.waiter.refuse_early(now).map(Failure::Rejected));
     }
 
     /// Answers all callers, because the client is closed.
-    pub(super) fn handle_close(&mut self) {
+    pub fn handle_close(&mut self) {
         self.handle_disconnect();
-        self.fail_unsent(|_| Some(PublishError::Closed));
+        self.fail_unsent(|_| Some(Failure::Closed));
         self.queued.drain(..).for_each(|mut message| message.finish_unknown("publishing was stopped"));
     }
 
     /// Removes the messages that no daemon has, and for which there is an error.
-    fn fail_unsent(&mut self, error: impl Fn(&Pending) -> Option<PublishError>) {
-        let is_kept = |message: &mut Pending| {
+    fn fail_unsent(&mut self, error: impl Fn(&Pending<W>) -> Option<Failure<W::Rejection>>) {
+        let is_kept = |message: &mut Pending<W>| {
             message.may_be_accepted || error(message).map(|error| message.finish(Err(error))).is_none()
         };
         self.queued.retain_mut(is_kept);
@@ -497,9 +470,6 @@ impl TopicQueue {
 }
 
 /// Quotes a rejection for a message that may have been accepted. The rejection's own text would say that it was not.
-fn another_attempt(rejection: &Rejection) -> String {
-    format!("another attempt on this topic got {} ({})", rejection.code, rejection.message)
+fn another_attempt(rejection: &impl ErrorAnswer) -> String {
+    format!("another attempt on this topic got {} ({})", rejection.code(), rejection.message())
 }
-
-#[cfg(test)]
-mod tests;

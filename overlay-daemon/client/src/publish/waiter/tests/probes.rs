@@ -1,5 +1,6 @@
 //! Large messages after a 429.
 
+use overlay_protocol::client::publisher::WINDOW_CODE;
 use overlay_protocol::frame::{CHUNK_BYTES, MAX_MESSAGE_BYTES};
 
 use super::*;

@@ -8,7 +8,7 @@
 //!
 //! | modules | what they have |
 //! | --- | --- |
-//! | [`time`], [`identity`], [`transport`], [`status`], [`counts`] | values that all others use |
+//! | [`time`], [`identity`], [`transport`], [`status`], [`rejection`], [`counts`] | values that all others use |
 //! | [`frame`], [`limits`], [`codec`], [`message`], [`object`], [`record`], [`control`], [`compress`] | OAP/1: frames, and what is in their payloads |
 //! | [`pack`] | several events in one message |
 //! | [`grant`], [`application`] | what a capability token allows; the names of applications |
@@ -18,12 +18,14 @@
 //! | [`freshness`], [`doubt`], [`session`] | one session: its pings, whether its client is current, and its streams |
 //! | [`topology`] | which daemons are peers |
 //! | [`values`] | the entries of the key-value store, and their records |
+//! | [`report`] | what a daemon says about itself |
 //! | [`client`] | the state machines of clients |
 
 pub mod time;
 pub mod identity;
 pub mod transport;
 pub mod status;
+pub mod rejection;
 pub mod counts;
 
 pub mod frame;
@@ -51,4 +53,5 @@ pub mod doubt;
 pub mod session;
 pub mod topology;
 pub mod values;
+pub mod report;
 pub mod client;

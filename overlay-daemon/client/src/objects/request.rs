@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use overlay_protocol::client::publisher::SplitPayload;
 use overlay_protocol::control::{LaterOperation, json};
 use overlay_protocol::frame::{AppProto, Flags};
 use overlay_protocol::identity::Incarnation;
@@ -14,7 +15,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::handle::Objects;
 use super::types::{ObjectError, Room};
-use crate::connection::send_queue::SplitPayload;
 use crate::connection::session::{AnySession, StreamId};
 use crate::error::{Rejection, SessionError, check_status};
 use crate::retry::{Retryable, backoff, retry};
@@ -223,9 +223,9 @@ impl Objects {
 
     /// Prefers other daemons from now on, if this one has no time or no capacity.
     fn note_failure(&self, daemon: Option<Incarnation>, error: &ObjectError) {
-        if let Some(rejection) = throttling(error) {
-            self.connector.report_throttling(rejection);
-        } else if matches!(error, ObjectError::Unavailable(_) | ObjectError::Rejected(Rejection { code: 429, .. })) {
+        let is_unavailable =
+            matches!(error, ObjectError::Unavailable(_) | ObjectError::Rejected(Rejection { code: 429, .. }));
+        if is_unavailable && throttling(error).is_none() {
             self.connector.handle_unavailable(daemon);
         }
     }

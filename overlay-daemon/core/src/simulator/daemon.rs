@@ -11,17 +11,18 @@ use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_protocol::identity::Incarnation;
 use overlay_protocol::message::MessageId;
 use overlay_protocol::record::Record;
+use overlay_protocol::report::Condition;
 use overlay_protocol::transport::Transport;
 
 use super::clock::Clock;
 use super::credentials::{daemon_name, grant, identity, is_daemon, principal};
-use super::dialer::{Dialer, HANDSHAKE_TIMEOUT_MS};
+use super::dialer::{Dialer, HANDSHAKE_TIMEOUT_MS, LONG_LIFETIME_MS};
 use super::ground_truth::{GroundTruth, Retention};
 use super::network::{Host, Input, Network, Socket};
 use super::process_set::ProcessSet;
 use super::refusals::Refusals;
 use crate::daemon::{Daemon, NewSession, Output, SessionId};
-use crate::readiness::{Condition, Observations, ReadinessReport, ReadinessTracker, Shedding};
+use crate::readiness::{Observations, ReadinessReport, ReadinessTracker, Shedding};
 
 /// A busy daemon updates its readiness this often.
 const HEARTBEAT_MS: u64 = 200;
@@ -103,6 +104,8 @@ pub(super) struct SimulatedDaemon {
     next_heartbeat_at: u64,
     /// What its readiness probe says, if it tracks its readiness.
     pub(super) is_ready: bool,
+    /// For how long the certificates of each session that it dials are still valid.
+    pub(super) session_lifetime_ms: u64,
     host: Host,
     drain: Drain,
     peer_table: PeerTable,
@@ -150,6 +153,7 @@ impl SimulatedDaemon {
             readiness: None,
             next_heartbeat_at: 0,
             is_ready: true,
+            session_lifetime_ms: LONG_LIFETIME_MS,
             host,
             drain,
             peer_table,
@@ -237,7 +241,8 @@ impl SimulatedDaemon {
             return;
         }
         let since_ms = self.clock.at(now).unix_ms;
-        let draining = Condition { name: "draining", ok: false, reason: "it is stopping".into(), since_ms };
+        let draining =
+            Condition { name: "draining".into(), ok: false, reason: "it is stopping".into(), since_ms, peers: None };
         let report = ReadinessReport { ready: false, has_joined: false, conditions: vec![draining] };
         self.core.handle_readiness(report, Shedding::Off);
         self.stage = Stage::Unready { drains_at: now + self.drain.delay_ms };
@@ -291,7 +296,7 @@ impl SimulatedDaemon {
             network.close(socket);
             return;
         };
-        match dialer.handle_connected(socket, network.now) {
+        match dialer.handle_connected(socket, self.session_lifetime_ms, network) {
             Some(hello_deadline) => self.open(socket, peer, Some(index), hello_deadline, network),
             None => network.close(socket),
         }
@@ -355,7 +360,7 @@ impl SimulatedDaemon {
                 wire.handle_gossip(sender, self.host, &frame.payload);
             }
         }
-        let token = frame.flags.has(Flags::START).then(|| Ok(grant(sender)));
+        let token = frame.flags.has(Flags::START).then(|| grant(sender, &frame.cap, self.clock, network.now));
         self.core.handle_frame(session_of(socket), frame, token, self.clock.at(network.now));
     }
 

@@ -1,9 +1,15 @@
+//! A topic's queue with the client's callers, tickets and errors.
+
 use std::sync::Arc;
 
 use bytes::Bytes;
-use overlay_protocol::frame::AppProto;
-use overlay_protocol::identity::TenantId;
-use overlay_protocol::status::{self, Status};
+use overlay_protocol::client::publisher::{Capacity, Load, Pending, TopicQueue, Transmit};
+use overlay_protocol::control::{LastMessage, Operation};
+use overlay_protocol::frame::{AppProto, Flags};
+use overlay_protocol::identity::{TenantId, Topic};
+use overlay_protocol::message::PublisherNonce;
+use overlay_protocol::rejection;
+use overlay_protocol::status::Status;
 
 use super::*;
 use crate::publish::backlog::{Backlog, WhenThrottled};
@@ -18,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A queue and the daemon's side of its stream.
 struct Test {
-    queue: TopicQueue,
+    queue: TopicQueue<Caller>,
     topic: Topic,
     backlog: Arc<Backlog>,
     when_throttled: WhenThrottled,
@@ -44,22 +50,22 @@ impl Test {
     }
 
     fn publish(&mut self, payload: impl Into<Bytes>, token: &'static str) -> Answer {
+        self.publish_within(payload, token, TIMEOUT)
+    }
+
+    fn publish_within(&mut self, payload: impl Into<Bytes>, token: &'static str, timeout: Duration) -> Answer {
         let (answer, answered) = oneshot::channel();
         self.nonces += 1;
-        self.queue.push(Pending {
-            content: OutgoingMessage::new(self.topic.clone(), payload).content().unwrap(),
-            token: Token::Fixed(FixedToken::parse(format!("{token}..").as_bytes()).unwrap()),
-            nonce: PublisherNonce(self.nonces),
-            deadline: self.now + TIMEOUT,
-            answer: Some(answer),
-            may_be_accepted: false,
-            needs_probe: false,
-            ticket: self.backlog.test_ticket((TenantId(0), self.topic.clone()), TIMEOUT, self.when_throttled, self.now),
-        });
+        let content = OutgoingMessage::new(self.topic.clone(), payload).content().unwrap();
+        let token = Token::Fixed(FixedToken::parse(format!("{token}..").as_bytes()).unwrap());
+        let ticket =
+            self.backlog.test_ticket((TenantId(0), self.topic.clone()), timeout, self.when_throttled, self.now);
+        let caller = Caller::new(answer, ticket);
+        self.queue.push(Pending::new(content, token, PublisherNonce(self.nonces), self.now + timeout, caller));
         answered
     }
 
-    fn transmit(&mut self) -> Option<Transmit> {
+    fn transmit(&mut self) -> Option<Transmit<Caller>> {
         self.queue.poll_transmit(&self.topic, Capacity::Probe, self.now)
     }
 
@@ -99,7 +105,7 @@ impl Test {
     }
 
     fn reject(&mut self, status: Status, end: bool) -> Load {
-        let rejection = status::Rejection::retry_after(status, "no", 500);
+        let rejection = rejection::Rejection::retry_after(status, "no", 500);
         self.answer(status.code(), end, rejection.body(self.streams))
     }
 
@@ -160,7 +166,7 @@ fn a_debt_beyond_the_timeout_is_answered_at_once_with_the_time_that_is_left() {
     test.open();
     test.opened();
     test.sent();
-    let debt = status::Rejection::retry_after(Status::QuotaExhausted, "no", 16_000);
+    let debt = rejection::Rejection::retry_after(Status::QuotaExhausted, "no", 16_000);
     test.answer(429, false, debt.body(test.streams));
     assert_eq!((test.sent(), wait(&mut first)), (vec![], Some(16)));
 
@@ -255,7 +261,7 @@ fn after_an_accepted_message_a_timeout_skips_numbers_and_keeps_the_publisher() {
         test.pass(TIMEOUT);
         assert!(matches!(test.transmit(), Some(Transmit::Close(_))));
         let _next = test.publish(payload, "t");
-        assert_eq!(test.queue.last, Some(LastMessage { number: number - 1, id: MessageId::given_up(1) }));
+        assert_eq!(test.queue.last(), Some(LastMessage { number: number - 1, id: MessageId::given_up(1) }));
         assert_eq!(test.open(), (1, number - 1));
         test.opened();
         assert_eq!(test.sent(), numbered(number, [payload]));
@@ -272,7 +278,7 @@ fn a_message_that_was_refused_for_certain_takes_no_number() {
     test.accept(1);
     test.reject(Status::QuotaExhausted, false);
     test.pass(TIMEOUT);
-    assert_eq!(test.queue.last, Some(LastMessage { number: 1, id: MessageId([1; 32]) }));
+    assert_eq!(test.queue.last(), Some(LastMessage { number: 1, id: MessageId([1; 32]) }));
 }
 
 /// A daemon that is busy says nothing about what an earlier one has accepted.
@@ -322,7 +328,7 @@ fn an_expired_token_is_read_again() {
     test.opened();
     test.sent();
     test.accept(1);
-    let rejection = status::Rejection::new(Status::Unauthorized, "the token has expired");
+    let rejection = rejection::Rejection::new(Status::Unauthorized, "the token has expired");
     test.answer(401, false, rejection.body(test.streams));
     assert!(matches!(test.transmit(), Some(Transmit::Close(_))));
     assert_eq!(test.open(), (1, 1));
@@ -337,8 +343,7 @@ fn an_expired_token_is_read_again() {
 fn a_message_that_was_given_up_and_then_rejected_is_gone() {
     let mut test = Test::new();
     let mut hasty = test.publish("a", "t");
-    let mut patient = test.publish("b", "t");
-    test.queue.queued[1].deadline += TIMEOUT;
+    let mut patient = test.publish_within("b", "t", 2 * TIMEOUT);
     test.open();
     test.opened();
     test.sent();
@@ -354,8 +359,7 @@ fn a_message_that_was_given_up_and_then_rejected_is_gone() {
 #[test]
 fn every_message_has_its_own_deadline() {
     let mut test = Test::new();
-    let mut patient = test.publish("a", "t");
-    test.queue.queued[0].deadline += TIMEOUT;
+    let mut patient = test.publish_within("a", "t", 2 * TIMEOUT);
     let mut hasty = test.publish("b", "t");
     assert_eq!(test.queue.poll_timeout(), Some(test.now + TIMEOUT));
     test.pass(TIMEOUT);
@@ -400,7 +404,7 @@ fn each_message_is_published_with_its_own_token() {
     test.accept(1);
     assert!(matches!(test.transmit(), Some(Transmit::Close(_))));
     assert_eq!(test.open(), (1, 1));
-    let rejection = status::Rejection::new(Status::Forbidden, "no");
+    let rejection = rejection::Rejection::new(Status::Forbidden, "no");
     test.answer(403, true, rejection.body(test.streams));
     for rejected in &mut answers[1..3] {
         assert!(matches!(result(rejected), Some(Err(PublishError::Rejected(r))) if r.code == 403));

@@ -21,9 +21,9 @@ use super::expiry_log;
 use super::locate::{TOKEN_NAME, read_token};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often the files are looked at that the sidecar needs to connect.
+/// The interval between checks of the files that the sidecar needs to connect: its TLS files, or the daemon's socket.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// The same while one is missing or unusable.
+/// The interval between those checks while a file is missing or unusable.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(args: SidecarArgs, allocator: Allocator) -> Result<(), CliError> {
@@ -35,7 +35,7 @@ pub(super) async fn run(args: SidecarArgs, allocator: Allocator) -> Result<(), C
         Some(socket) => Endpoint::Unix(socket),
         None => Endpoint::Mesh(mesh(&args.remote, identity(&args.remote)?)?),
     };
-    // Every request brings its own token.
+    // The client's own token is only a placeholder, because every HTTP request brings a token.
     let client = Client::new(endpoint.clone(), Token::Fixed(FixedToken::default()));
     let keys = client.key_reader();
     let credentials = args.remote.expiring_files(client.key_reader(), args.remote.token_file());
@@ -65,7 +65,9 @@ pub(super) async fn run(args: SidecarArgs, allocator: Allocator) -> Result<(), C
     }
 }
 
-/// Who the daemons must be. With `--identity`, the sidecar starts even before its files exist.
+/// The SPIFFE ID that the daemons must have: `--identity`, or else the audience of the token.
+///
+/// With `--identity`, the token is not read here, so the sidecar can start before its files exist.
 fn identity(args: &RemoteArgs) -> Result<Option<SpiffeId>, CliError> {
     match (&args.identity, args.token_file()) {
         (Some(identity), _) => Ok(Some(identity.clone())),
@@ -99,6 +101,7 @@ async fn report_missing_files(endpoint: &Endpoint, keys: &ClientKeyReader, args:
     }
 }
 
+/// Implements `--probe`: succeeds if the sidecar at `address` answers `GET /healthz` with 200.
 async fn probe(address: SocketAddr) -> Result<(), CliError> {
     let answered = timeout(PROBE_TIMEOUT, async {
         let mut connection = TcpStream::connect(address).await?;

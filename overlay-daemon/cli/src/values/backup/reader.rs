@@ -1,7 +1,10 @@
 //! Reads a backup from its beginning to its end, and checks it.
 //!
-//! Somebody may have packed it again. So its files may come in any order and in any folder, and others may be among
-//! them. The crate `tar` parses the headers. Its own reader would block, and holds extended headers of any size.
+//! A user may have unpacked the archive and packed it again. So the reader accepts the backup's files in any order and
+//! in any folder, and skips unrelated files.
+//!
+//! The crate `tar` only parses the headers. Its own reader is not used, because it does blocking I/O and loads extended
+//! headers of any size into memory.
 
 use std::io;
 
@@ -13,9 +16,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, BufReader, Take};
 use super::format::{self, BLOCK_BYTES, CHECKSUMS, INDEX, MAX_INDEX_BYTES, OBJECTS, ORIGIN, Origin};
 use crate::values::READ_BYTES;
 
-/// The most bytes of the origin, the checksums, or an extended header.
+/// The size limit for the origin, for the checksums, and for each extended header.
 const MAX_SMALL_BYTES: u64 = 1 << 20;
-/// What compressed files begin with, and the programs that undo them.
+/// The magic bytes of each compression format, and the program that decompresses it.
 const COMPRESSIONS: [(&[u8], &str); 6] = [
     (b"\x1f\x8b", "gunzip"),
     (b"\x28\xb5\x2f\xfd", "unzstd"),
@@ -61,32 +64,36 @@ pub(super) enum ReadError {
     TooLarge { file: &'static str, size: u64, max_bytes: u64 },
 }
 
-/// A backup without its large contents.
+/// The index and the origin of a backup. Its objects are streamed, and not kept in memory.
 pub(super) struct Backup {
     pub(super) index: Vec<u8>,
-    /// None if version 0.12 has written it.
+    /// None if the archive has no origin, as in a backup by version 0.12.
     pub(super) origin: Option<Origin>,
 }
 
-/// Call [`Self::next_object`] until it returns None, and then [`Self::finish`].
+/// A streaming reader of a backup.
+///
+/// Call [`Self::next_object`] until it returns None, and then [`Self::finish`]. After each object is returned, read it
+/// through [`Self::content`], check it with [`Self::verify`], or do neither to skip it.
 pub(super) struct Reader<R> {
-    /// Its limit is the rest of the present file.
+    /// The archive. The limit of the `Take` is the number of unread bytes in the current file.
     input: Take<BufReader<R>>,
-    /// The bytes between the present file and the next header.
+    /// The bytes between the end of the current file and the next header.
     padding: u64,
     position: Position,
     index: Option<Vec<u8>>,
     origin: Option<Vec<u8>>,
     checksums: Option<Vec<u8>>,
+    /// The name of an index in an unknown format. If the known index is missing, the error asks for a later version.
     later_index: Option<String>,
 }
 
-/// What the last block was.
+/// Where the reader is in the archive. This decides what it means if the next block is not a valid header.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Position {
     Start,
     InArchive,
-    /// An empty block ends an archive. Another archive may have been appended.
+    /// The last block had only zeros, which ends a tar archive. Another archive may have been appended.
     AfterEnd,
 }
 
@@ -104,12 +111,12 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         Self { input, padding: 0, position, index: None, origin: None, checksums: None, later_index: None }
     }
 
-    /// Goes to the next large content, and keeps the other files on its way.
+    /// Advances to the next object, and returns its name. Keeps the index, origin and checksums if it passes them.
     pub(super) async fn next_object(&mut self) -> Result<Option<ObjectName>, ReadError> {
         while let Some(Member { name, kind }) = self.next_member().await? {
             let object = format::object_of(&name);
-            let is_ours = object.is_some() || [INDEX, ORIGIN, CHECKSUMS].contains(&name.as_str());
-            if is_ours && !kind.is_file() {
+            let is_backup_file = object.is_some() || [INDEX, ORIGIN, CHECKSUMS].contains(&name.as_str());
+            if is_backup_file && !kind.is_file() {
                 return Err(ReadError::NoPlainFile(name));
             }
             match name.as_str() {
@@ -124,12 +131,12 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         Ok(None)
     }
 
-    /// The bytes of the present object. Its limit is their number.
+    /// A reader of the current object. Its `limit()` is the number of unread bytes.
     pub(super) fn content(&mut self) -> &mut Take<impl AsyncRead + Unpin> {
         &mut self.input
     }
 
-    /// Reads the present object, and checks that it has this name.
+    /// Reads the current object, and checks that its hash is `name`.
     pub(super) async fn verify(&mut self, name: ObjectName) -> Result<(), ReadError> {
         let mut hasher = blake3::Hasher::new();
         let mut piece = Vec::with_capacity(READ_BYTES);
@@ -159,7 +166,8 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         Ok(Backup { index, origin })
     }
 
-    /// Goes to the next file. A long path and a large size stand in extended headers before it.
+    /// Advances to the next file. If its path or size does not fit into a tar header, an extended header (GNU or PAX)
+    /// comes first and has the real value.
     async fn next_member(&mut self) -> Result<Option<Member>, ReadError> {
         let mut long_path = None;
         let mut large_size = None;
@@ -198,7 +206,10 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         read_whole(&mut self.input, "extended header", MAX_SMALL_BYTES).await
     }
 
-    /// None at the end of the input. Only that end shows that a file has not changed meanwhile.
+    /// Skips the rest of the current file, and reads the next header. Returns None at the end of the input.
+    ///
+    /// It reads on past the zero blocks that end an archive, because a `StableFile` may notice only at the end of the
+    /// input that the backup has changed while it was read.
     async fn next_header(&mut self) -> Result<Option<Header>, ReadError> {
         self.skip_content().await?;
         let mut block = Vec::with_capacity(BLOCK_BYTES);
@@ -217,9 +228,9 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             return match self.position {
                 Position::Start => Err(explain_beginning(&block)),
                 _ if is_whole => Err(damaged_header()),
-                // The checksums may be among what is missing.
+                // The end marker is missing, so files may be missing too, such as the checksums.
                 Position::InArchive => Err(ReadError::CutOff),
-                // With `2>&1`, the command's last message follows the archive.
+                // Ignore a partial block. With `2>&1`, the backup command's last message follows the archive.
                 Position::AfterEnd => Ok(None),
             };
         }
@@ -238,7 +249,7 @@ pub(super) fn check_name(name: ObjectName, actual: ObjectName) -> Result<(), Rea
     if name == actual { Ok(()) } else { Err(ReadError::Damaged(format::object_path(name))) }
 }
 
-/// Reads a file that an archive may have only once.
+/// Reads a file into `kept`. Fails if the archive has already had a file of that name.
 async fn keep(
     kept: &mut Option<Vec<u8>>,
     content: &mut Take<impl AsyncRead + Unpin>,
@@ -266,6 +277,7 @@ async fn read_whole(
     if content.limit() > 0 { Err(ReadError::CutOff) } else { Ok(bytes) }
 }
 
+/// Parses a whole block as a tar header. None if its checksum is wrong.
 fn valid_header(block: &[u8]) -> Option<Header> {
     let mut header = Header::from_byte_slice(block).clone();
     let written = header.cksum().ok()?;
@@ -277,7 +289,7 @@ fn damaged_header() -> ReadError {
     ReadError::Damaged("a header, or the length of a file,".to_owned())
 }
 
-/// Says what an input is whose first block is no header.
+/// Chooses the error for an input whose first block is not a valid header.
 fn explain_beginning(block: &[u8]) -> ReadError {
     if let Some((_, program)) = COMPRESSIONS.iter().find(|(magic, _)| block.starts_with(magic)) {
         return ReadError::Compressed(program);
@@ -289,6 +301,7 @@ fn explain_beginning(block: &[u8]) -> ReadError {
             return damaged_header();
         }
     }
+    // A tar header begins with the file's path. If that is how a backup begins, this is a broken backup.
     let begins_alike = |name: &str| name.bytes().zip(block).all(|(expected, byte)| expected == *byte);
     match begins_alike(OBJECTS) || begins_alike(INDEX) {
         true if block.len() < BLOCK_BYTES => ReadError::CutOff,

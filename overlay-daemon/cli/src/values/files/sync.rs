@@ -1,4 +1,4 @@
-//! `overlay-daemon value sync`.
+//! `overlay-daemon value sync`: writes a file or folder to the mesh, once or, with `--watch`, after every change.
 
 use std::fs;
 use std::path::Path;
@@ -31,7 +31,10 @@ pub(super) async fn run(args: SyncArgs) -> Result<(), CliError> {
     }
 }
 
-/// Without quotes, a shell turns `flags/*` into the path of the folder's only file. Its key would become an archive.
+/// Rejects a key that seems to be a prefix which the shell has expanded.
+///
+/// For example, if the folder `flags` has only the file `a`, a shell turns `value sync flags flags/*` into
+/// `value sync flags flags/a`. That would write the whole folder to the key `flags/a`, as an archive.
 fn check_expanded_prefix(args: &SyncArgs) -> Result<(), CliError> {
     let key = Path::new(args.keys.as_str());
     if !args.path.is_dir() || !key.is_file() {
@@ -39,8 +42,9 @@ fn check_expanded_prefix(args: &SyncArgs) -> Result<(), CliError> {
     }
     let Some(folder) = key.parent() else { return Ok(()) };
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let matches = entries.filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")).count();
-    if matches != 1 {
+    // A shell's `*` does not match hidden files.
+    let glob_matches = entries.filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")).count();
+    if glob_matches != 1 {
         return Ok(());
     }
     Err(CliError::Usage(format!(
@@ -50,12 +54,15 @@ fn check_expanded_prefix(args: &SyncArgs) -> Result<(), CliError> {
     )))
 }
 
-/// A pattern that begins with the folder's own path would leave nothing out, unless the folder has that path inside too.
+/// Rejects an `--exclude` pattern that begins with the path of the synced folder.
+///
+/// Patterns are relative to that folder. So if `conf` is synced, `conf/tmp` matches nothing, and the user means `/tmp`.
+/// The pattern is allowed if `conf/conf` exists, because it can then match.
 fn check_excludes(args: &SyncArgs) -> Result<(), CliError> {
-    let inner = args.path.join(args.path.strip_prefix("/").unwrap_or(&args.path));
-    let mistaken = args.exclude.iter().find_map(|exclude| exclude.without_root(&args.path));
-    let Some(rest) = mistaken else { return Ok(()) };
-    if inner.exists() {
+    let nested_folder = args.path.join(args.path.strip_prefix("/").unwrap_or(&args.path));
+    let corrected_pattern = args.exclude.iter().find_map(|exclude| exclude.without_root(&args.path));
+    let Some(rest) = corrected_pattern else { return Ok(()) };
+    if nested_folder.exists() {
         return Ok(());
     }
     let folder = args.path.display();
@@ -92,7 +99,8 @@ fn source(args: &SyncArgs, values: Values) -> Source {
 
 fn input(args: &SyncArgs) -> PathInput {
     let mut writer_timeout = args.writer_timeout.unwrap_or(DEFAULT_WRITER_TIMEOUT);
-    // A watch renews its values between two waits, and they must not expire during one.
+    // A sync waits up to `writer_timeout` for another program to close a file. A watch can't renew its values during
+    // that wait, so the wait must be well below their TTL.
     if args.watch
         && let Some(ttl) = args.ttl
     {

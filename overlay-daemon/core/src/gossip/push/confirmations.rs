@@ -1,13 +1,13 @@
 //! A message that only one daemon has would die with that daemon. So a publisher is told that its message is accepted
 //! only once a peer has *confirmed* it with an Ack.
 //!
-//! The peer should be on another node, since both holders are otherwise lost with one machine:
+//! The peer should be on another Kubernetes node, since one machine's failure would otherwise lose both copies:
 //!
 //! | The Ack comes from | The message is accepted |
 //! | --- | --- |
 //! | this node or zone, if the placement excludes that | never by this Ack |
 //! | another node | at once |
-//! | this node, while a running peer on another node is connected | after [`CONFIRM_MS`] and all earlier messages, unless that peer is faster |
+//! | this node, while a running peer on another node is connected | when that peer confirms it, or else after [`CONFIRM_MS`], once no earlier message waits |
 //! | this node, otherwise | at once |
 
 use std::collections::{BTreeMap, VecDeque};
@@ -25,16 +25,19 @@ use crate::gossip::state::context::Context;
 use crate::gossip::state::log;
 use crate::outbox::TrafficClass;
 
-/// How long it may take in all, so that a peer that trickles can't hold a publisher for ever.
+/// The longest wait for a confirmation. Progress restarts the timeout of [`CONFIRM_MS`], so without this limit a very
+/// slow peer could block a publisher for ever.
 const MAX_CONFIRM_MS: u64 = 30_000;
-/// How long the links count as full after a confirmation has waited in a queue even on the best one.
+/// How long the links count as full after a confirmation was delayed by a queue. Only a message's first confirmation is
+/// measured, so such a delay means that even the fastest link has a queue.
 const FULL_FOR_MS: u64 = 10_000;
 
+/// A message that waits for its confirmation.
 #[derive(Clone, Copy, Debug)]
 struct Awaited {
     since: Millis,
     lane: TrafficClass,
-    /// None if the log has evicted the message at once.
+    /// The message's share of its lane's [`Window`]. None if the log had already evicted it when the wait began.
     permit: Option<Permit>,
     /// Whether a peer on this node has confirmed it. That is enough if no other peer does so in time.
     has_ack_from_own_node: bool,
@@ -47,18 +50,21 @@ pub(in crate::gossip) struct Outcome {
     pub(in crate::gossip) is_confirmed: bool,
 }
 
-/// The messages that were published here and wait for a second holder. Their number is limited by that of the
-/// requests in flight.
+/// The messages that were published here and wait for a second holder. The limit on requests in flight bounds their
+/// number.
 #[derive(Debug, Default)]
 pub(in crate::gossip) struct Confirmations {
     awaited: BTreeMap<MessageId, Awaited>,
-    /// When each wait began, the oldest first. Behind the first, it may have waits that have ended.
+    /// When each wait began, the oldest first. A wait that has ended is removed only when it reaches the front.
     by_age: VecDeque<(Millis, MessageId)>,
     outcomes: VecDeque<Outcome>,
-    /// When the oldest message was last confirmed, or a peer last said that chunks are arriving.
+    /// The time of the last progress: the oldest message was confirmed, or a peer said that chunks are arriving.
     advanced_at: Millis,
+    /// The window of all lanes but `Bulk`.
     small: Window,
+    /// The window of the `Bulk` lane.
     large: Window,
+    /// Until when the links count as full. See [`FULL_FOR_MS`].
     full_until: Millis,
 }
 
@@ -81,7 +87,8 @@ impl Confirmations {
             self.window_mut(awaited.lane).leave(permit);
         }
         self.outcomes.push_back(outcome);
-        // The same message may be in a later wait by now.
+        // Remove ended waits from the front. A publisher may have repeated a message, which began a new wait with the
+        // same id, so the times are compared too.
         while let Some((since, id)) = self.by_age.front()
             && self.awaited.get(id).is_none_or(|awaited| awaited.since != *since)
         {
@@ -102,9 +109,10 @@ impl Confirmations {
         if class == TrafficClass::Bulk { &mut self.large } else { &mut self.small }
     }
 
-    /// The peer of a link says that chunks are still arriving.
+    /// Handles a peer's notice that the chunks of a large message are still arriving, which counts as progress.
     pub(in crate::gossip) fn handle_receiving(&mut self, cx: &Context, link: LinkId, now: Millis) {
-        // A peer that has got the oldest message through others will not confirm it, whatever else it is receiving.
+        // A peer that already has the oldest message from another daemon will not confirm it. So that peer's progress
+        // must not extend the wait.
         let oldest = self.oldest().and_then(|(id, _)| cx.log.message(&id));
         let has_oldest = oldest.is_some_and(|message| peer_has(cx, link, message));
         if !has_oldest && cx.links.get(link).is_some_and(|link| cx.may_confirm(link)) {
@@ -112,7 +120,7 @@ impl Confirmations {
         }
     }
 
-    /// The peer of a link says that it has a message.
+    /// Handles a peer's Ack of a message, by the table at the top of this file.
     pub(in crate::gossip) fn handle_ack(&mut self, cx: &mut Context, link: LinkId, id: MessageId, now: Millis) {
         let Some(sender) = cx.links.get(link) else { return };
         if !cx.may_confirm(sender) {
@@ -133,6 +141,7 @@ impl Confirmations {
         }
         self.end_wait(Outcome { id, is_confirmed: true });
 
+        // The duration of the wait is a sample for the link's round-trip time and for the size of the window.
         let Some(sender) = cx.links.get_mut(link) else { return };
         let elapsed_ms = now.since(awaited.since);
         sender.speed.round_trip.update(elapsed_ms);
@@ -150,7 +159,8 @@ impl Confirmations {
             && self.deadline(awaited) <= now
         {
             self.end_wait(Outcome { id, is_confirmed: awaited.has_ack_from_own_node });
-            // The message may still be in a link, and its publisher would put another window behind it.
+            // Count the timeout as a slow confirmation, so that the window shrinks. The message may still be queued
+            // in a link, and its publisher would otherwise queue another full window behind it.
             if !awaited.has_ack_from_own_node
                 && let Some(permit) = awaited.permit
             {
@@ -159,6 +169,8 @@ impl Confirmations {
         }
     }
 
+    /// When a wait times out. Progress restarts the timeout, because the message may be queued behind others. That does
+    /// not apply once a peer on this node has confirmed the message, since the timeout then accepts it.
     fn deadline(&self, Awaited { since, has_ack_from_own_node, .. }: Awaited) -> Millis {
         let counts_from = if has_ack_from_own_node { since } else { since.max(self.advanced_at) };
         counts_from.after(CONFIRM_MS).min(since.after(MAX_CONFIRM_MS))
@@ -168,6 +180,7 @@ impl Confirmations {
         self.oldest().map(|(_, awaited)| self.deadline(awaited))
     }
 
+    /// Whether a confirmation was recently delayed by a queue. `congestion` takes that as a sign of full links.
     pub(in crate::gossip) fn are_links_full(&self, now: Millis) -> bool {
         now < self.full_until
     }
@@ -193,7 +206,8 @@ fn mark_confirmed(cx: &mut Context, id: MessageId) {
     if entry.is_confirmed {
         return;
     }
-    // A repeated message may have come from a peer first, and then has only that peer's number.
+    // The message may have no number of this daemon: its publisher may have repeated it here after it had already
+    // arrived from another origin.
     let own_serial = entry.serials().find(|serial| serial.origin == cx.daemon);
     if let Some(serial) = own_serial
         && let Some(ledger) = cx.ledgers.get_mut(&entry.tenant)

@@ -19,8 +19,9 @@ pub(crate) struct Evidence {
     pub(crate) has_caught_up: bool,
     /// The daemon has the writes that gossip had announced 5 s ago. See `write_counts`.
     ///
-    /// An announcement may itself have waited in a slow link. So gossip also gives each write a deadline, which counts
-    /// from the last ping that the link had answered before. This field is false too if a write misses that deadline.
+    /// An announcement may itself have waited in a slow link, so it can be older than it seems. It is only known to be
+    /// newer than the last ping that the link had answered. So gossip also gives each announced write a deadline that
+    /// counts from that ping. This field is also false if a write is still missing at its deadline.
     pub(crate) has_announced_writes: bool,
     /// Some peer has had more entries to send for over 5 s, so its link does not keep up with the writes.
     /// `has_announced_writes` may not show that, because announcements can wait behind the entries in the network.
@@ -32,7 +33,8 @@ pub(crate) struct Evidence {
 /// Why a part of the mesh may be *hidden* from the daemon, so that it does not even hear of the writes there. None if
 /// the daemon has loaded its peers' entries, and gossip reaches the whole mesh.
 ///
-/// `Replica::review` calls this too. While there is such a cause, it restarts the catch-up, and gives up no write.
+/// `Replica::review` calls this too. While there is such a cause, the replica restarts its catch-up, and does not
+/// declare any missing write lost.
 pub(crate) fn hidden_by(gossip_cause: Option<Cause>, is_loaded: bool) -> Option<Cause> {
     match gossip_cause {
         // Gossip is behind if it lacks messages, which says nothing about values.

@@ -26,16 +26,18 @@ use crate::values::model::wire::{decode_filter, encode_filter, pack, unpack};
 /// Whether a client has named the version of its records in HELLO. That decides what it is told about values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientVersion {
-    /// It is sent neither the causes of unknown prefixes nor cutoffs.
+    /// An older client. It is not told why a prefix is unknown, and gets no *cutoffs*, the records with which a replace
+    /// deletes the older entries under a prefix.
     Unnamed,
-    /// It understands everything.
+    /// The client understands both causes and cutoffs.
     Named,
 }
 
 /// Whether a prefix or key with a source is complete.
 ///
-/// A key whose content is lost is sent in this form too, as a source that has not filled that one key, and has no
-/// cause. Clients that name no version then take it for unknown without knowing about lost contents.
+/// This type also encodes a key whose content is lost: `keys` is that one key, and `filled_ms` and `cause` are both
+/// None. An older client, which knows nothing of lost contents, sees a source that has not written the key yet. So it
+/// still treats the key as unknown instead of absent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceState {
     /// The source's prefix or key, or the key whose content is lost.
@@ -146,7 +148,8 @@ impl Standing {
         self.real_sources().next().is_some()
     }
 
-    /// Whether a key with a source may be missing among `values`. A single key that is among them is not.
+    /// Whether a source may have a key that `values` lacks. That is always possible for the source of a prefix. For the
+    /// source of a single key, it is possible only if that key is not in `values`.
     pub(crate) fn has_source_beyond(&self, values: &[Entry]) -> bool {
         let is_listed = |key: &TopicFilter| values.iter().any(|value| value.key() == key.as_str());
         self.real_sources().any(|source| source.keys.prefix().is_some() || !is_listed(&source.keys))
@@ -157,7 +160,8 @@ impl Standing {
         self.real_sources().find(|source| entry.matches(&source.keys))
     }
 
-    /// The part that concerns a client that asks for these keys. `lost` has the keys whose content is lost.
+    /// A copy for a client that asks for `keys`. It has only the sources that overlap with them, preceded by the first
+    /// matching key of `lost`, the store of the keys whose content is lost.
     pub fn for_client(&self, keys: &[TopicFilter], lost: &Store, version: ClientVersion) -> Self {
         let mut sources = Vec::new();
         // One lost key is enough, because `unknown` reports only the first entry of `sources` that is not filled.
@@ -194,7 +198,8 @@ impl Standing {
         // While the prefix is unknown, the source may still write the key again.
         let Some(filled_ms) = source.filled_ms else { return false };
         if entry.kind() == Kind::Forgotten {
-            // The source has filled the prefix since the key was forgotten, and has left the key out.
+            // This tombstone says that the mesh has lost the key's value. If the source has filled the prefix since
+            // then, it has left the key out, so the key was deleted.
             return entry.stamp().at_ms < filled_ms;
         }
         // The prefix is complete, so a lost key that the source still has would have been written again. But a fill

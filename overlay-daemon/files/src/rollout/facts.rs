@@ -1,4 +1,4 @@
-//! What a decision is made from.
+//! The inputs of a rollout's decision: the user's settings, the user's ConfigMap, and the pods.
 
 use std::time::Duration;
 
@@ -8,34 +8,37 @@ use super::template::Template;
 use crate::status::{FollowerState, FollowerStatus};
 use crate::target::FollowerId;
 
-/// Everything but the saved state.
+/// All inputs of one decision, apart from the saved state.
 #[derive(Clone, Copy, Debug)]
 pub struct Facts<'a> {
     /// The user's settings.
     pub policy: &'a Policy,
     /// The user's ConfigMap.
     pub request: &'a Request,
-    /// The pods whose programs would get a change, without those that run to completion. None until they are listed.
+    /// The pods whose programs would get a new version, except those that run to completion, such as a Job's. None
+    /// until the operator has listed the pods.
     pub pods: Option<&'a [Pod]>,
-    /// Why the pods' reports say nothing about the ConfigMap's content.
+    /// Why the pods' reports can't be used to judge the latest version at present. None if they can.
     pub doubt: Option<&'a str>,
-    /// A monotonic time with any beginning.
+    /// The present time on a monotonic clock. Only differences between such times have a meaning.
     pub now: Duration,
 }
 
-/// How a content is rolled out.
+/// The user's settings for the rollouts of one ConfigMap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// The steps that are judged. After the last, the content is stable.
+    /// The steps of a rollout, in order. Once the last one has passed, the new version becomes stable.
     pub steps: Vec<Step>,
-    /// The time of a step. By default, the pods' probes decide.
+    /// How long canaries must stay healthy for a step to pass. If None, the time is derived from the pods' probes.
     pub observe: Option<Duration>,
-    /// Whether `newTemplates` is `Latest`.
+    /// Whether the pods of a new pod template start with the latest version instead of the stable one. This is the
+    /// setting `newTemplates: Latest`.
     pub starts_with_latest: bool,
 }
 
 impl Policy {
-    /// The cohort in which the pods of this template count.
+    /// Identifies the *cohort* of this template's pods, the group that gets its own canaries and must pass each step.
+    /// That is the template itself with `newTemplates: Latest`, and otherwise its whole workload.
     pub(super) fn cohort_of(&self, template: Template) -> Template {
         if self.starts_with_latest { template } else { template.workload() }
     }
@@ -50,9 +53,9 @@ impl Default for Policy {
 /// How many pods of each workload have the new version during a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// So many, or all if there are fewer.
+    /// This number of pods, or all pods if there are fewer.
     Pods(usize),
-    /// This share, rounded up.
+    /// This percentage of the pods, rounded up.
     Percent(usize),
 }
 
@@ -69,36 +72,37 @@ impl Step {
 /// What the user's ConfigMap asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// Its content.
+    /// The hash of the ConfigMap's files, which identifies the latest version.
     pub content: ObjectName,
-    /// The hash of the annotation that makes the content stable at once. Only a new value counts.
+    /// The hash of the annotation `skip-rollout`. A new value makes the latest version stable at once.
     pub skip: Option<ObjectName>,
-    /// The same for the annotation that gives a failed content another attempt.
+    /// The hash of the annotation `retry-rollout`. A new value gives a failed version another attempt.
     pub retry: Option<ObjectName>,
 }
 
-/// A pod that follows the key.
+/// A pod whose follower keeps this ConfigMap's files up to date.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pod {
-    /// Its name in messages.
+    /// The pod's name, as messages show it.
     pub name: String,
-    /// It tells the pod from a successor with the same name.
+    /// The pod's UID, which distinguishes it from a replacement with the same name.
     pub uid: String,
-    /// Its name in a target.
+    /// The id by which a [target](crate::target) names the pod's follower.
     pub follower: FollowerId,
-    /// The name of its Deployment or the like.
+    /// The name of the pod's workload, such as a Deployment.
     pub workload: String,
     /// Its workload and its pod template.
     pub template: Template,
-    /// Whether it has the volumes with which it can start with the latest version.
+    /// Whether the pod was created with `newTemplates: Latest`, and so can start with the latest version.
     pub mounts_latest: bool,
     /// The time since its creation.
     pub age: Duration,
     /// Whether its workload already has pods of a later template.
     pub is_being_replaced: bool,
-    /// How far it has come.
+    /// Where the pod is in its lifecycle.
     pub phase: Phase,
-    /// When it last turned ready, by its node's clock. A later time shows that it was unready while nobody looked.
+    /// When the pod last turned ready, in Unix seconds by its node's clock. None while it is unready. If this time
+    /// advances between two decisions, the pod was unready in between.
     pub ready_since: Option<i64>,
     /// For how long it has been unready. Zero if it is ready.
     pub downtime: Duration,
@@ -114,7 +118,8 @@ pub struct Pod {
     pub report: PodReport,
     /// The last version that its follower has applied.
     pub applied: Option<ObjectName>,
-    /// The version that it has in place of the stable one, because its template is not listed.
+    /// The version that the pod keeps instead of the stable one, because its template is not on the list of those that
+    /// start with the stable version. See `listing`.
     pub pinned: Option<ObjectName>,
 }
 
@@ -124,12 +129,13 @@ impl Pod {
     }
 }
 
-/// How far a pod has come.
+/// Where a pod is in its lifecycle. This differs from the `status.phase` of Kubernetes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// Its program has not started.
     Pending,
-    /// Its program can't start, because the follower refuses the stable version, as for a missing key of `items`.
+    /// Its program can't start, because the follower refuses the stable version. For example, that version may lack a
+    /// file that the pod's ConfigMap volume lists in `items`.
     Blocked,
     /// Its program runs, and has neither been ready nor crashed yet.
     Starting,
@@ -144,20 +150,20 @@ pub enum Phase {
 /// What a follower says about the new version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PodReport {
-    /// It has no report.
+    /// The follower has not reported.
     Missing,
-    /// It obeys no targets, because its token has no room for the right to read them.
+    /// The follower can't obey targets, because the permission to read them does not fit into its token.
     Incapable,
-    /// It has not applied the new version, perhaps for this reason.
+    /// The follower has not applied the new version yet. The text is the reason, if it has given one.
     Pending(Option<String>),
-    /// It has applied the new version.
+    /// The follower has applied the new version.
     Applied,
-    /// It has refused the new version, for this reason.
+    /// The follower has refused the new version, for this reason.
     Refused(String),
 }
 
 impl PodReport {
-    /// Reads a status that was judged against the key of the new version.
+    /// Converts a follower's status, which must come from comparing its report with the new version.
     #[must_use]
     pub fn of(follower: Option<&FollowerStatus>) -> Self {
         let Some(follower) = follower else { return Self::Missing };

@@ -8,8 +8,10 @@ use crate::resource::OverlayNode;
 
 const NODE: &str = "kubernetes.io/hostname";
 
-/// `spec.topologySpreadConstraints`, or else a constraint over nodes. That names no zone: the scheduler ignores all
-/// constraints for a node that lacks the label of one.
+/// Returns `spec.topologySpreadConstraints`, or by default one constraint that spreads the pods over nodes.
+///
+/// The default has no constraint for zones. If a node lacks the topology label of any one constraint, the scheduler
+/// ignores all constraints for that node. So [`add_anti_affinity`] spreads the pods over zones instead.
 pub(super) fn constraints(node: &OverlayNode) -> Vec<TopologySpreadConstraint> {
     let default = TopologySpreadConstraint {
         max_skew: 1,
@@ -25,8 +27,10 @@ pub(super) fn constraints(node: &OverlayNode) -> Vec<TopologySpreadConstraint> {
     constraints
 }
 
-/// Makes the pods prefer nodes and zones with few of them, unless the spec has its own constraints. Anti-affinity also
-/// works where only some nodes have a zone. Without the term for nodes, those that have none would attract all pods.
+/// Makes the scheduler prefer nodes and zones with few of the mesh's daemons, unless the spec has its own constraints.
+///
+/// Unlike a spread constraint, anti-affinity also works if only some nodes have a zone label. The term for zones never
+/// counts against a node without that label. So the term for nodes is needed too, or such nodes would attract all pods.
 pub(super) fn add_anti_affinity(node: &OverlayNode, pod: &mut PodSpec) {
     if node.spec.topology_spread_constraints.is_some() {
         return;
@@ -46,6 +50,7 @@ pub(super) fn add_anti_affinity(node: &OverlayNode, pod: &mut PodSpec) {
         .extend([NODE, labels::ZONE].map(avoid));
 }
 
+/// Selects the mesh's daemon pods.
 fn daemons(node: &OverlayNode) -> LabelSelector {
     LabelSelector { match_labels: Some(labels::selector(names::name(node))), ..Default::default() }
 }

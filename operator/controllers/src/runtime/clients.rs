@@ -20,12 +20,12 @@ use tower::{BoxError, Service, ServiceExt, service_fn};
 use super::lease::fence::{self, WriteFence};
 use crate::k8s::read_retry::ReadRetry;
 
-/// The most requests of one client that wait for a response. Each takes a connection.
+/// The most requests, apart from watches, that one client has in flight. Each takes a connection.
 pub(super) const MAX_CONCURRENT_REQUESTS: usize = 64;
 
 /// The controller's clients. Each has its own connections.
 pub(super) struct Clients {
-    /// Carries all other requests, and the watches that fill the caches.
+    /// Carries the watches that fill the caches, and all requests that `contents` does not carry.
     pub general: Client,
     /// Carries users' ConfigMaps, up to 1 MiB each, so that these delay no other request.
     pub contents: Client,
@@ -38,32 +38,36 @@ impl Clients {
     }
 }
 
-/// A request passes the layers from the last to the first.
+/// Builds one client. Each layer wraps those above it, so a request passes them from the bottom up: retries, the
+/// concurrency limit, the queue, the fence, and the timeout.
 fn fenced_client(config: Config, fence: &Arc<WriteFence>) -> Result<Client, ConnectError> {
     let builder = client_builder(config)?
-        // Nobody logs in here, so the time limit also covers a credential plugin.
+        // The timeout of `client_builder` excludes the wait for a credential plugin, because a user may be logging in.
+        // The operator has no interactive login, so this timeout includes that wait.
         .with_layer(&TimeoutLayer::new(REQUEST_TIMEOUT))
-        // The fence comes after the queue, in which a write may wait.
+        // The Lease may be lost while a write is queued, so the fence checks the write after the queue.
         .with_layer(&fence::layer(fence))
-        // The next layers need a service that can be cloned.
+        // The queue makes the service cloneable, which the two outer layers require.
         .with_layer(&BufferLayer::new(MAX_QUEUED_REQUESTS))
         .with_layer(&layer_fn(limit_concurrency))
         .with_layer(&RetryLayer::new(ReadRetry::default()));
     Ok(builder.build())
 }
 
-/// Lets requests wait for their turn. Watches pass: each has a connection anyway, and with many namespaces their renewals
-/// alone would keep all other requests waiting.
+/// Limits the requests in flight to [`MAX_CONCURRENT_REQUESTS`]. Further requests wait for a permit.
+///
+/// Watches need no permit, since each keeps a connection of its own anyway. With many namespaces, the requests that
+/// restart watches would otherwise use up the permits, and block all other requests.
 fn limit_concurrency<S>(service: S) -> BoxCloneService<Request<Body>, S::Response, BoxError>
 where
     S: Service<Request<Body>, Error = BoxError, Future: Send> + Clone + Send + 'static,
 {
-    let turns = Arc::new(Semaphore::new(MAX_CONCURRENT_REQUESTS));
+    let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_REQUESTS));
     BoxCloneService::new(service_fn(move |request: Request<Body>| {
-        let turns = turns.clone();
+        let permits = permits.clone();
         let service = service.clone();
         async move {
-            let _turn = if is_watch(&request) { None } else { Some(turns.acquire().await?) };
+            let _permit = if is_watch(&request) { None } else { Some(permits.acquire().await?) };
             service.oneshot(request).await
         }
     }))

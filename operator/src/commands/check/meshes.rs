@@ -92,8 +92,8 @@ fn mesh(facts: &Facts, node: &OverlayNode, daemons: Option<&Vec<PodFacts>>, repo
     }
 }
 
-/// Reports the daemons that are stuck in terminating, unless the status has named them. The operator may have been on
-/// the same node.
+/// Reports the daemons that are stuck in Terminating, unless the status already does. The status may miss them, because
+/// the operator may have run on the same failed node.
 fn stuck_pods(node: &OverlayNode, stuck: &[PodFacts], report: &mut Report) {
     let ready = node.status.as_ref().and_then(|status| status.condition("Ready"));
     let is_reported =
@@ -156,6 +156,7 @@ fn value_troubles(
 fn memory(node: &OverlayNode, status: &OverlayNodeStatus, pods: &[&PodFacts], report: &mut Report) {
     let budget = status.effective.as_ref().and_then(|effective| u64::try_from(effective.limits.memory_bytes).ok());
     let spec_limit = node.spec.resources.as_ref().and_then(|resources| resources.limits.get("memory"));
+    // Returns the pod's id, its limit and the advice, if that limit is too low for the budget.
     let too_low = |pod: &&PodFacts| {
         let limit = pod.memory_limit.as_ref()?;
         // The status already has a warning if the spec's own limit is too low.
@@ -165,7 +166,8 @@ fn memory(node: &OverlayNode, status: &OverlayNodeStatus, pods: &[&PodFacts], re
         Some((pod.id(), limit.clone(), memory_advice(limit, budget?)?))
     };
     let killed: Vec<_> = pods.iter().filter(|pod| pod.was_out_of_memory).map(|pod| pod.id()).collect();
-    // The operator names such a pod too, unless the limit is that of the whole pod.
+    // Don't repeat a warning that `mesh` has reported from the status. The operator warns only about the limit of a
+    // container, so a limit on the whole pod is found only here.
     let is_in_status = status.warning_details.iter().any(|warning| warning.kind == WarningKind::LowMemoryLimit);
     if is_in_status && pods.iter().any(|pod| too_low(pod).is_some()) {
         return;

@@ -10,7 +10,7 @@ use super::plan::{Daemon, Sidecar};
 use super::probe::Probe;
 use super::tether;
 
-/// Time that a sidecar gets to exit.
+/// A sidecar's time from SIGTERM to SIGKILL.
 const SIDECAR_GRACE: Duration = Duration::from_secs(5);
 
 /// A program to run and to keep running.
@@ -57,7 +57,8 @@ impl Program {
         }
     }
 
-    /// Whether it must start again to become `next`. Programs read the rest from their files while they run.
+    /// Whether the program must restart to get the settings of `next`. A running program picks up all other changes by
+    /// reloading its files.
     pub(super) fn needs_restart(&self, next: &Self) -> bool {
         match (self, next) {
             (Self::Daemon(old), Self::Daemon(new)) => old.restart_hash != new.restart_hash,
@@ -76,8 +77,9 @@ impl Program {
         }
     }
 
-    /// The child process of the member `id`. `program` is the path of `overlay-daemon`.
-    pub(super) fn child(&self, id: usize, program: &Path) -> ChildSpec {
+    /// Describes the child process that runs this program. `id` identifies the program within the run, and becomes
+    /// `ChildSpec::daemon` for a sidecar too. `executable` is the path of `overlay-daemon`.
+    pub(super) fn child(&self, id: usize, executable: &Path) -> ChildSpec {
         let (arguments, grace) = match self {
             Self::Daemon(daemon) => (run_arguments(daemon), daemon.grace),
             Self::Sidecar(sidecar) => {
@@ -86,11 +88,12 @@ impl Program {
             }
         };
         let variables = self.sidecar().map(|sidecar| sidecar.variables.clone()).unwrap_or_default();
-        let (program, arguments) = tether::wrap([program.into()].into_iter().chain(arguments));
+        // The wrapper makes the kernel kill the child if this process is killed.
+        let (program, arguments) = tether::wrap([executable.into()].into_iter().chain(arguments));
         ChildSpec { daemon: id, program, arguments, variables, grace }
     }
 
-    /// Its address, that of its metrics, and a daemon's socket.
+    /// Returns the address for clients, the address that serves metrics, and a daemon's Unix socket, in this order.
     pub(super) fn addresses(&self) -> (SocketAddr, Option<SocketAddr>, Option<&Path>) {
         match self {
             Self::Daemon(daemon) => (daemon.address, Some(daemon.admin), Some(&daemon.socket)),

@@ -1,4 +1,4 @@
-//! The state that the parts of a bridge share through a watch channel.
+//! The state that the parts of a [bridge](crate::files) share through a watch channel.
 //!
 //! Each part writes its own items, at its own pace. For example, `sources` may already have a new version of a
 //! ConfigMap while `keys` still has the pods' reports about the previous version. A reader that combines both must
@@ -25,9 +25,11 @@ pub(crate) struct Observed {
     /// The rollouts, by the key of each ConfigMap that has `rollout`, even if its stable copy is missing. A ConfigMap
     /// without `rollout` appears while an earlier copy remains, or while its director keeps failing.
     pub(crate) rollouts: BTreeMap<TopicFilter, ObservedRollout>,
-    /// Whether the stable copy exists, by key. New pods can't mount a missing copy, and other rollouts need not wait
-    /// for the state in it. A key has no item until its director has looked for the copy. It is also false for a key
-    /// that has `rollout` but no copy, once its director has failed repeatedly.
+    /// Whether the stable copy exists, by key. If it does not, new pods must mount the user's ConfigMap instead, and
+    /// other rollouts have no saved state to wait for.
+    ///
+    /// A key has no item until its director has looked for the copy. The director first tries to restore a missing
+    /// copy. It sets the item to false only if that attempt ends without a copy, or after repeated failures.
     pub(crate) has_copy: BTreeMap<TopicFilter, bool>,
     /// Whether the last attempt to connect to the mesh has failed in the DNS lookup of its Services.
     pub(crate) has_lookup_failed: bool,

@@ -60,9 +60,12 @@ impl FilesStatus {
     /// Gives the failed lookup as the reason of each ConfigMap and key that waits for the mesh.
     fn name_failed_lookup(&mut self, observed: &Observed) {
         for config_map in &mut self.config_maps {
+            // The open sessions may still work, and a rollout then waits for another reason.
+            let source = observed.sources.get(&config_map.target);
+            let is_in_doubt = source.is_none_or(|source| source.doubt.is_some() || source.written.is_none());
             // A rollout observes its canaries only while their reports arrive.
             let is_observing = config_map.trial_state() == Some(RolloutState::Observing);
-            if config_map.state == ConfigMapState::Pending && !is_observing {
+            if is_in_doubt && config_map.state == ConfigMapState::Pending && !is_observing {
                 config_map.message = Some(LOOKUP_FAILED.to_owned());
                 config_map.message_kind = Some(MessageKind::LookupFailed);
             }

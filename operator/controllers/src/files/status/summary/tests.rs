@@ -404,3 +404,14 @@ fn a_failed_lookup_is_named_whatever_the_doubts_say() {
     observed.has_lookup_failed = false;
     assert_eq!(kinds(&observed), [None, None]);
 }
+
+#[test]
+fn a_failed_lookup_hides_no_other_reason_while_the_sessions_work() {
+    let observed = with_pods(vec![(healthy(), FollowerState::Applied)]);
+    let mut status = first_status(&plan(), &observed);
+    status.config_maps[0].state = ConfigMapState::Pending;
+    status.config_maps[0].message = Some("step 1 of 2 waits for a pod".to_owned());
+    let before = status.clone();
+    status.name_failed_lookup(&observed);
+    assert_eq!(status, before);
+}

@@ -65,12 +65,14 @@ impl Log {
         if now > waits.until + MAX_GAP {
             waits.total = Duration::ZERO;
         }
+        // After a single rejection, the client may just have gone to another daemon.
+        let is_first_of_burst = waits.total.is_zero();
         // Waits that overlap count once.
         let counted_until = waits.until.max(now);
         waits.until = counted_until.max(now + wait);
         waits.total += waits.until - counted_until;
 
-        if waits.total < WARN_AFTER || waits.is_logged {
+        if is_first_of_burst || waits.total < WARN_AFTER || waits.is_logged {
             return Verdict::Quiet;
         }
         waits.is_logged = true;
@@ -81,6 +83,13 @@ impl Log {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_single_rejection_is_not_logged_however_long_its_wait() {
+        let mut log = Log::default();
+        let verdicts = [(); 2].map(|()| log.handle_wait("overlay.max_sessions", WARN_AFTER, Instant::now()));
+        assert_eq!(verdicts, [Verdict::Quiet, Verdict::Warn]);
+    }
 
     #[test]
     fn each_cap_that_lasts_is_logged_once_until_it_has_long_been_quiet() {

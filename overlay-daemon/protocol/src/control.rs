@@ -360,7 +360,10 @@ mod tests {
             matches!(parse(most.as_bytes()), Some(Operation::Subscribe { topics, .. }) if topics.len() == MAX_TOPICS)
         );
         assert_eq!(members(most.as_bytes()), MAX_TOPICS + 2);
-        assert!(parse::<Operation>(subscribe(MAX_MEMBERS - 2).as_bytes()).is_some(), "`node` rejects so many topics");
+        assert!(
+            parse::<Operation>(subscribe(MAX_MEMBERS - 2).as_bytes()).is_some(),
+            "the daemon rejects so many topics"
+        );
         assert_eq!(parse::<Operation>(subscribe(MAX_MEMBERS - 1).as_bytes()), None);
         let hello = |nulls: usize| format!("{{\"x\":[{}]}}", vec!["0"; nulls].join(","));
         assert!(parse::<Hello>(hello(MAX_MEMBERS - 1).as_bytes()).is_some());

@@ -5,15 +5,10 @@ use std::collections::BTreeMap;
 
 use overlay_protocol::control::parse;
 use overlay_protocol::frame::Frame;
-use overlay_protocol::status::{ErrorBody, Reason};
+use overlay_protocol::status::{ErrorBody, ErrorReason, Reason};
 
-/// The beginnings of the refusals that the manual calls routine. They need not count.
-const ROUTINE: [&str; 4] = [
-    "the daemon is stopping",
-    "the daemon has just started",
-    "this daemon is new",
-    "an earlier message of this stream was rejected",
-];
+/// The refusals that the manual calls routine. They need not count.
+const ROUTINE: [ErrorReason; 3] = [ErrorReason::Stopping, ErrorReason::Starting, ErrorReason::OutOfTurn];
 
 /// The refusals of one daemon.
 #[derive(Default)]
@@ -37,9 +32,9 @@ impl Refusals {
             503 => Reason::Degraded,
             _ => Reason::Protocol,
         };
-        let message = parse::<ErrorBody>(&frame.payload).unwrap().message;
-        if !ROUTINE.iter().any(|routine| message.starts_with(routine)) {
-            self.unchecked.push((reason, message));
+        let body = parse::<ErrorBody>(&frame.payload).unwrap();
+        if !ROUTINE.contains(&body.reason()) {
+            self.unchecked.push((reason, body.message));
         }
     }
 

@@ -16,7 +16,7 @@ pub struct ObjectStats {
     /// Kept objects that were accepted, but are not whole at two keepers. Those kept only for a former value don't
     /// count.
     pub unpaired: u64,
-    /// Objects of which this daemon has a cache, whole or not.
+    /// Objects of which this daemon has a cached copy, whole or not.
     pub cached: u64,
     /// Bytes of memory that objects take, including what is reserved for pieces that are still to come.
     pub memory_bytes: u64,

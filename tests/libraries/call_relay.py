@@ -101,12 +101,13 @@ class CallRelay(socketserver.ThreadingTCPServer):
         self.requests: list[Request] = []
         # A `publish` or `get` has no answer while its topic or key is in this set.
         self.withheld: set[str] = set()
+        # The same for a `set`. It is separate, so that a test can change a key while it is being read.
+        self.withheld_sets: set[str] = set()
         self.choose_fault: Callable[[Request], Fault | None] = lambda _: None
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
 
     def is_withheld(self, attempt: Attempt) -> bool:
-        """The answer of a `set` always passes, so that a test can change a key while it is being read."""
-        return attempt.name in self.withheld and attempt.method != "PUT"
+        return attempt.name in (self.withheld_sets if attempt.method == "PUT" else self.withheld)
 
     def attempts(self, name: str | None = None) -> list[Attempt]:
         """All attempts, or those for one topic or key."""

@@ -140,7 +140,7 @@ def test_a_refusal_fails_only_its_call(relayed: App, relay: CallRelay, world: Wo
     assert refusal.detail == relayed.failure(**publish(topics[4])).detail
 
 
-def test_a_timeout_fails_only_its_call(relayed: App, relay: CallRelay, name: str) -> None:
+def test_the_timeout_of_a_publish_fails_only_its_call(relayed: App, relay: CallRelay, name: str) -> None:
     for topics in rounds(name):
         hasty, patient = topics[3:5]
         relay.withheld.update([hasty, patient])
@@ -183,6 +183,44 @@ def test_a_request_is_aborted_only_when_all_its_callers_have_cancelled(
         assert calls[topic].exception(DEADLINE)
     until(lambda: request.is_aborted)
     assert [len(relay.attempts(topic)) for topic in topics] == [1] * 8
+
+
+@pytest.mark.parametrize(
+    ("language", "how"),
+    [(each, "timeout") for each in ["threads", "asyncio", "node", "go"]]
+    + [(each, "cancel") for each in ["asyncio", "node", "go"]],
+)
+def test_a_set_that_gives_up_aborts_its_request_and_the_other_calls_go_on_alone(
+    relayed: App, relay: CallRelay, sidecar: Sidecar, name: str, how: str
+) -> None:
+    """Otherwise the sidecar would go on with the `set`, and could overwrite its caller's next write."""
+    witness = sidecar.witness(f"{name}/*")
+    accepted = []
+    for names in rounds(name):
+        hasty, patient = names[3:5]
+        relay.withheld_sets.add(hasty)
+        relay.withheld.add(patient)
+        commands = [publish(topic, 10 * DEADLINE) for topic in names]
+        commands[3] = put(hasty) | {"timeout": 0.5 if how == "timeout" else DEADLINE}
+        calls = dict(zip(names, relayed.start_together(commands), strict=True))
+        until(lambda patient=patient: relay.has_answer(patient))
+        given_up = calls.pop(hasty)
+        if how == "cancel":
+            relayed.call("cancel", call=given_up.id)
+        assert given_up.exception(DEADLINE).status is None
+        request = relay.first_request(patient)
+        has_shared = any(attempt.name == hasty for attempt in request.attempts)
+        if has_shared:
+            until(lambda request=request: request.is_aborted)
+        relay.withheld.clear()
+        accepted += zip(calls, results(list(calls.values())), strict=True)
+        if has_shared:
+            break
+
+    first, second = relay.attempts(patient)
+    assert (second.is_shared, second.key) == (False, first.key)
+    assert len(relay.attempts(hasty)) == 1
+    assert delivered(witness, sidecar, name) == sorted(accepted)
 
 
 def test_closing_the_client_ends_its_shared_calls(relayed: App, relay: CallRelay, name: str) -> None:
@@ -290,7 +328,7 @@ def test_a_large_value_travels_alone_among_small_ones(relayed: App, relay: CallR
 @pytest.mark.parametrize(("count", "size"), [(300, 1), (12, 15_000)], ids=["calls", "bytes"])
 @pytest.mark.slow
 def test_a_request_keeps_its_limits(relayed: App, relay: CallRelay, name: str, count: int, size: int) -> None:
-    relay.choose_fault = lambda _: Refusal(403)
+    relay.choose_fault = lambda request: Refusal(400 if request.is_shared else 403)
     for topics in rounds("t", count):
         commands = [get(topic) if size == 1 else put(topic, "x" * size) for topic in topics]
         for call in relayed.start_together(commands):
@@ -393,6 +431,23 @@ def test_a_sidecar_of_0_12_gets_each_call_alone(world: World, mesh: Mesh, langua
         # After a minute, the client may try again.
         assert relay.shared_requests() == [] or time.monotonic() > began + 60
     assert "trying again" not in app.process.log()
+
+
+@pytest.mark.parametrize("status", [403, 405])
+def test_a_proxy_that_refuses_shared_requests_gets_each_call_alone(
+    relayed: App, relay: CallRelay, name: str, status: int
+) -> None:
+    relay.choose_fault = lambda request: Refusal(status) if request.is_shared else None
+    began = time.monotonic()
+    for keys in rounds(name):
+        together(relayed, [put(key) for key in keys])
+        if relay.shared_requests():
+            break
+
+    relay.requests.clear()
+    together(relayed, [each(key) for key in keys for each in [get, put, publish]])
+    # After a minute, the client may try again.
+    assert relay.shared_requests() == [] or time.monotonic() > began + 60
 
 
 @pytest.mark.slow

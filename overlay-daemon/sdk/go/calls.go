@@ -5,6 +5,7 @@ package overlay
 import (
 	"context"
 	"math"
+	"net/http"
 	"sync"
 	"time"
 )
@@ -29,16 +30,16 @@ type callQueue struct {
 	// It also guards all queued calls and shared requests.
 	mu      sync.Mutex
 	waiting []*queuedCall
-	// The number of the latest turn.
-	turns uint64
+	// The number of the latest period.
+	periods uint64
 	// The queue is free from this time on, unless calls wait.
 	busyUntil instant
-	// It ends a turn at busyUntil, and runs only while calls wait.
+	// It ends a period at busyUntil, and runs only while calls wait.
 	timer *time.Timer
 }
 
-// A queueTurn is the period in which the requests that were sent together keep a queue busy. The zero value is no turn.
-type queueTurn struct {
+// A busyPeriod lasts while the requests that were sent together keep a queue busy. The zero value is no period.
+type busyPeriod struct {
 	queue  *callQueue
 	number uint64
 }
@@ -47,6 +48,7 @@ type queueTurn struct {
 type queuedCall struct {
 	// Its frame is the line and the body.
 	line, body []byte
+	isSet      bool
 	// It is nil until the call is sent.
 	request *sharedRequest
 	// It fires when the call has its outcome.
@@ -57,8 +59,8 @@ type queuedCall struct {
 // A queueOutcome is how a call leaves the queue. Unless its attempt was made, the call goes on alone at once.
 type queueOutcome struct {
 	attempt
-	// The call must end this turn after its next attempt.
-	turn queueTurn
+	// The call must end this period after its next attempt.
+	period busyPeriod
 }
 
 func (c *queuedCall) size() int { return len(c.line) + len(c.body) }
@@ -76,9 +78,9 @@ func (q *callQueue) submit(ctx context.Context, r request, timeout time.Duration
 	if !isValid || len(line)+len(r.content.bytes) > maxFrameBytes || ctx.Err() != nil {
 		return queueOutcome{}
 	}
-	call, turn := q.join(line, r.content.bytes)
+	call, period := q.join(line, r)
 	if call == nil {
-		return queueOutcome{turn: turn}
+		return queueOutcome{period: period}
 	}
 
 	var expired <-chan time.Time
@@ -95,23 +97,23 @@ func (q *callQueue) submit(ctx context.Context, r request, timeout time.Duration
 }
 
 // join returns no call if the caller is to send a plain request.
-func (q *callQueue) join(line, body []byte) (*queuedCall, queueTurn) {
+func (q *callQueue) join(line []byte, r request) (*queuedCall, busyPeriod) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	at := now()
 	if !q.sidecar.sharesAt(at) {
-		return nil, queueTurn{}
+		return nil, busyPeriod{}
 	}
 	if q.isFreeAt(at) {
-		return nil, q.beginTurn(at + maxBusy)
+		return nil, q.beginPeriod(at + maxBusy)
 	}
 	if len(q.waiting) == 0 && q.busyUntil != untilDispatch {
-		turn := queueTurn{q, q.turns}
-		q.timer = time.AfterFunc(q.busyUntil-at, turn.end)
+		period := busyPeriod{q, q.periods}
+		q.timer = time.AfterFunc(q.busyUntil-at, period.end)
 	}
-	call := &queuedCall{line: line, body: body, finished: newWakeup()}
+	call := &queuedCall{line: line, body: r.content.bytes, isSet: r.method == http.MethodPut, finished: newWakeup()}
 	q.waiting = append(q.waiting, call)
-	return call, queueTurn{}
+	return call, busyPeriod{}
 }
 
 // giveUp finishes a call, unless it has an outcome already.
@@ -123,37 +125,37 @@ func (q *callQueue) giveUp(call *queuedCall, cause error) {
 	}
 	call.finish(queueOutcome{attempt: attempt{err: q.sidecar.noAnswer(cause), mayHaveArrived: call.request != nil}}, nil)
 	if call.request != nil {
-		call.request.leave()
+		call.request.leave(call)
 	}
 }
 
 // isFreeAt needs the lock.
 func (q *callQueue) isFreeAt(at instant) bool { return at >= q.busyUntil && len(q.waiting) == 0 }
 
-// beginTurn replaces the latest turn. It needs the lock.
-func (q *callQueue) beginTurn(until instant) queueTurn {
+// beginPeriod replaces the latest period. It needs the lock.
+func (q *callQueue) beginPeriod(until instant) busyPeriod {
 	if q.timer != nil {
 		q.timer.Stop()
 		q.timer = nil
 	}
-	q.turns++
+	q.periods++
 	q.busyUntil = until
-	return queueTurn{q, q.turns}
+	return busyPeriod{q, q.periods}
 }
 
-// end frees the queue, or sends the calls that wait. It does nothing if the turn has ended already.
-func (t queueTurn) end() {
-	q := t.queue
+// end frees the queue, or sends the calls that wait. It does nothing if the period has ended already.
+func (p busyPeriod) end() {
+	q := p.queue
 	if q == nil {
 		return
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if t.number != q.turns {
+	if p.number != q.periods {
 		return
 	}
 	if len(q.waiting) == 0 {
-		q.beginTurn(0)
+		q.beginPeriod(0)
 	} else {
 		q.scheduleDispatch(new(sync.WaitGroup), 1)
 	}
@@ -161,15 +163,15 @@ func (t queueTurn) end() {
 
 // endWithAnswers is like end, but keeps the queue busy until so many callers have been able to call again. It does that
 // for a late answer too, unless another request keeps the queue busy. It needs the lock.
-func (t queueTurn) endWithAnswers(sleepers *sync.WaitGroup, callers int) {
-	if q := t.queue; t.number == q.turns || q.isFreeAt(now()) {
+func (p busyPeriod) endWithAnswers(sleepers *sync.WaitGroup, callers int) {
+	if q := p.queue; p.number == q.periods || q.isFreeAt(now()) {
 		q.scheduleDispatch(sleepers, callers)
 	}
 }
 
 // scheduleDispatch needs the lock.
 func (q *callQueue) scheduleDispatch(sleepers *sync.WaitGroup, callers int) {
-	q.beginTurn(untilDispatch)
+	q.beginPeriod(untilDispatch)
 	expected := len(q.waiting) + callers
 	go func() {
 		letCallersReturn(sleepers, expected, q.length)
@@ -190,18 +192,18 @@ func (q *callQueue) dispatch() {
 	groups := groupCalls(q.waiting)
 	q.waiting = nil
 	if len(groups) == 0 {
-		q.beginTurn(0)
+		q.beginPeriod(0)
 		return
 	}
 	at := now()
-	turn := q.beginTurn(at + maxBusy)
+	period := q.beginPeriod(at + maxBusy)
 	for _, calls := range groups {
 		if len(calls) > 1 && q.sidecar.sharesAt(at) {
-			go newSharedRequest(turn, calls).run()
+			go newSharedRequest(period, calls).run()
 			continue
 		}
 		for _, call := range calls {
-			call.finish(queueOutcome{turn: turn}, nil)
+			call.finish(queueOutcome{period: period}, nil)
 		}
 	}
 }

@@ -15,12 +15,12 @@ const sharedReadBytes = 64 << 10
 var sharedReadBuffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 
 // A sharedRequest carries several calls of a queue. It is never repeated, since that could undo a later write of a
-// caller who has given up. It ends with the client, or when no caller waits for it any more.
+// caller who has given up. It ends with the client, when a Set gives up, or when no caller waits for it any more.
 type sharedRequest struct {
-	turn  queueTurn
-	calls []*queuedCall
-	ctx   context.Context
-	abort context.CancelFunc
+	period busyPeriod
+	calls  []*queuedCall
+	ctx    context.Context
+	abort  context.CancelFunc
 
 	// The queue's lock guards these.
 	unanswered int
@@ -28,9 +28,9 @@ type sharedRequest struct {
 }
 
 // newSharedRequest needs the queue's lock.
-func newSharedRequest(turn queueTurn, calls []*queuedCall) *sharedRequest {
-	r := &sharedRequest{turn: turn, calls: calls, unanswered: len(calls)}
-	r.ctx, r.abort = context.WithCancel(turn.queue.sidecar.client.ctx)
+func newSharedRequest(period busyPeriod, calls []*queuedCall) *sharedRequest {
+	r := &sharedRequest{period: period, calls: calls, unanswered: len(calls)}
+	r.ctx, r.abort = context.WithCancel(period.queue.sidecar.client.ctx)
 	for _, call := range calls {
 		call.request = r
 	}
@@ -38,9 +38,10 @@ func newSharedRequest(turn queueTurn, calls []*queuedCall) *sharedRequest {
 }
 
 // leave notes that a call has given up. It needs the queue's lock.
-func (r *sharedRequest) leave() {
+func (r *sharedRequest) leave(call *queuedCall) {
 	r.unanswered--
-	if r.unanswered == 0 {
+	// Only a hang-up stops a Set in the sidecar, where it could otherwise overwrite its caller's next write.
+	if call.isSet || r.unanswered == 0 {
 		r.abort()
 	}
 }
@@ -48,7 +49,7 @@ func (r *sharedRequest) leave() {
 func (r *sharedRequest) run() {
 	defer r.abort()
 	body := content{callsType, joinFrames(r.calls)}
-	sent := r.turn.queue.sidecar.attempt(r.ctx, request{method: http.MethodPost, path: "/calls", content: body}, streamedBody)
+	sent := r.period.queue.sidecar.attempt(r.ctx, request{method: http.MethodPost, path: "/calls", content: body}, streamedBody)
 	if sent.stream.Response != nil {
 		defer sent.stream.Body.Close()
 	}
@@ -90,7 +91,7 @@ func (r *sharedRequest) drain(body io.Reader) {
 
 // handOut returns how many calls still wait for their answers.
 func (r *sharedRequest) handOut(answers []callAnswer, token string) int {
-	q := r.turn.queue
+	q := r.period.queue
 	for index := range answers {
 		q.sidecar.client.warn(answers[index].Warnings...)
 	}
@@ -114,18 +115,19 @@ func (r *sharedRequest) handOut(answers []callAnswer, token string) int {
 	}
 	if len(answers) > 0 && !r.hasAnswers {
 		r.hasAnswers = true
-		r.turn.endWithAnswers(&sleepers, callers)
+		r.period.endWithAnswers(&sleepers, callers)
 	}
 	return r.unanswered
 }
 
 // finish lets each unanswered call go on alone.
 func (r *sharedRequest) finish(sent attempt) {
-	defer r.turn.end()
-	q := r.turn.queue
+	defer r.period.end()
+	q := r.period.queue
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if sent.status == http.StatusNotFound {
+	switch sent.status {
+	case http.StatusForbidden, http.StatusNotFound, http.StatusMethodNotAllowed:
 		q.sidecar.sendSingly()
 	}
 	mayHaveArrived := sent.mayHaveArrived || sent.status == http.StatusOK || leavesOutcomeOpen(sent.status)

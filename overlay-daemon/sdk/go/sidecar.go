@@ -26,7 +26,7 @@ const handshakeTimeout = 10 * time.Second
 // The pool keeps as many connections as were in use at once, up to this number.
 const maxIdleConnections = 1024
 
-// A sidecar without the route for shared requests gets single calls for so long.
+// After a sidecar or proxy has refused the route for shared requests, calls go alone for so long.
 const singlyPeriod = time.Minute
 
 const (
@@ -109,7 +109,7 @@ func (s *sidecar) sendQueued(ctx context.Context, r request, timeout time.Durati
 	}
 
 	// The call may end before it has made an attempt.
-	defer queued.turn.end()
+	defer queued.period.end()
 	ctx, cancel := s.client.bound(ctx, timeout-time.Since(began))
 	defer cancel()
 	answer, failure := s.repeat(ctx, ctx, r, wholeBody, queued)
@@ -179,7 +179,7 @@ func (s *sidecar) repeat(ctx, lifetime context.Context, r request, mode bodyMode
 	for last := queued.attempt; last.wasMade() || (ctx.Err() == nil && s.client.ctx.Err() == nil); last = (attempt{}) {
 		if !last.wasMade() {
 			last = s.attempt(lifetime, r, mode)
-			queued.turn.end()
+			queued.period.end()
 		}
 		failure.MaybeAccepted = failure.MaybeAccepted || (isWrite && last.mayHaveArrived)
 		wait := retryPause

@@ -19,7 +19,7 @@ const { setTimeout, clearTimeout } = globalThis;
 
 /**
  * Resolves once the callers that were just answered have been able to call again. Otherwise two halves of them would
- * take turns.
+ * alternate.
  */
 export function letCallersReturn(): Promise<void> {
   // A tick that a microtask asks for comes after all microtasks, however many a caller needs.
@@ -47,7 +47,7 @@ class QueuedCall implements Call {
 
   #giveUp(): void {
     this.finish({ error: new Error("timed out"), mayHaveArrived: this.request !== undefined });
-    this.request?.leave();
+    this.request?.leave(this);
   }
 }
 
@@ -55,16 +55,16 @@ class QueuedCall implements Call {
  * Lets the calls that come while a request is under way share the next one. It makes only their first attempts. Each
  * call in it has a caller that waits, and leaves it once the request before has had 10 ms.
  *
- * A turn is the period in which the requests that were sent together keep the queue busy.
+ * A period lasts while the requests that were sent together keep the queue busy.
  */
 export class CallQueue {
   readonly #host: Host;
   #waiting: Call[] = [];
-  /** The number of the latest turn. */
-  #turn = 0;
+  /** The number of the latest period. */
+  #period = 0;
   /** The queue is free from this time on, unless calls wait. It is infinite while a dispatch is due. */
   #busyUntil = -Infinity;
-  /** It ends a turn at `#busyUntil`, and runs only while calls wait. */
+  /** It ends a period at `#busyUntil`, and runs only while calls wait. */
   #timer?: NodeJS.Timeout;
 
   constructor(host: Host) {
@@ -77,8 +77,8 @@ export class CallQueue {
     if (this.#busyUntil !== Infinity) {
       const now = performance.now();
       if (!this.#host.sharesAt(now)) return {};
-      if (this.#isFreeAt(now)) return this.#plainOutcome(this.#beginTurn(now + MAX_BUSY));
-      this.#timer ??= setTimeout(() => this.#endTurn(this.#turn), Math.ceil(this.#busyUntil - now));
+      if (this.#isFreeAt(now)) return this.#plainOutcome(this.#beginPeriod(now + MAX_BUSY));
+      this.#timer ??= setTimeout(() => this.#endPeriod(this.#period), Math.ceil(this.#busyUntil - now));
     }
     return new Promise((resolve) => this.#waiting.push(new QueuedCall(frame, limits, resolve)));
   }
@@ -87,35 +87,35 @@ export class CallQueue {
     return now >= this.#busyUntil && this.#waiting.length === 0;
   }
 
-  #plainOutcome(turn: number): Outcome {
-    return { endTurn: () => this.#endTurn(turn) };
+  #plainOutcome(period: number): Outcome {
+    return { endPeriod: () => this.#endPeriod(period) };
   }
 
-  /** Replaces the latest turn. */
-  #beginTurn(until: number): number {
+  /** Replaces the latest period. */
+  #beginPeriod(until: number): number {
     if (this.#timer) clearTimeout(this.#timer);
     this.#timer = undefined;
     this.#busyUntil = until;
-    return ++this.#turn;
+    return ++this.#period;
   }
 
-  /** Frees the queue, or sends the calls that wait. It does nothing if the turn has ended already. */
-  #endTurn(turn: number): void {
-    if (turn !== this.#turn) return;
-    if (this.#waiting.length === 0) this.#beginTurn(-Infinity);
+  /** Frees the queue, or sends the calls that wait. It does nothing if the period has ended already. */
+  #endPeriod(period: number): void {
+    if (period !== this.#period) return;
+    if (this.#waiting.length === 0) this.#beginPeriod(-Infinity);
     else this.#scheduleDispatch();
   }
 
   /**
-   * Like `#endTurn`, but keeps the queue busy until the callers have been able to call again. It does that for a late
+   * Like `#endPeriod`, but keeps the queue busy until the callers have been able to call again. It does that for a late
    * answer too, unless another request keeps the queue busy.
    */
-  #endTurnWithAnswers(turn: number): void {
-    if (turn === this.#turn || this.#isFreeAt(performance.now())) this.#scheduleDispatch();
+  #endPeriodWithAnswers(period: number): void {
+    if (period === this.#period || this.#isFreeAt(performance.now())) this.#scheduleDispatch();
   }
 
   #scheduleDispatch(): void {
-    this.#beginTurn(Infinity);
+    this.#beginPeriod(Infinity);
     void letCallersReturn().then(() => this.#dispatch());
   }
 
@@ -124,17 +124,17 @@ export class CallQueue {
     const groups = groupCalls(this.#waiting);
     this.#waiting = [];
     const now = performance.now();
-    const turn = this.#beginTurn(groups.length === 0 ? -Infinity : now + MAX_BUSY);
+    const period = this.#beginPeriod(groups.length === 0 ? -Infinity : now + MAX_BUSY);
     for (const calls of groups) {
-      if (calls.length > 1 && this.#host.sharesAt(now)) void this.#share(calls, turn);
-      else for (const call of calls) call.finish(this.#plainOutcome(turn));
+      if (calls.length > 1 && this.#host.sharesAt(now)) void this.#share(calls, period);
+      else for (const call of calls) call.finish(this.#plainOutcome(period));
     }
   }
 
-  async #share(calls: Call[], turn: number): Promise<void> {
-    const request = new SharedRequest(this.#host, calls, () => this.#endTurnWithAnswers(turn));
+  async #share(calls: Call[], period: number): Promise<void> {
+    const request = new SharedRequest(this.#host, calls, () => this.#endPeriodWithAnswers(period));
     await request.run();
-    this.#endTurn(turn);
+    this.#endPeriod(period);
   }
 }
 

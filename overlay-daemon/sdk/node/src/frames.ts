@@ -9,6 +9,7 @@ const MAX_ANSWER_BYTES = 1 << 20;
 const NEWLINE = 10;
 
 export interface Frame {
+  method: Request["method"];
   /** Like a header, it has one character for each byte. */
   line: string;
   body: Uint8Array | undefined;
@@ -33,7 +34,7 @@ export function frameOf({ method, path, headers, content }: Request, idempotency
     line += `},"length":${content.bytes.length}`;
   }
   line += "}\n";
-  return { line, body: content?.bytes, size: line.length + (content?.bytes.length ?? 0) };
+  return { method, line, body: content?.bytes, size: line.length + (content?.bytes.length ?? 0) };
 }
 
 /** Returns the body of a shared request. */

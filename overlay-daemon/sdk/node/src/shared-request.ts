@@ -23,7 +23,7 @@ export interface Attempt {
 /** How a call leaves the queue. Without a response or an error, it goes on alone at once. */
 export interface Outcome extends Attempt {
   /** The call keeps the queue busy, and must call this after its next attempt. */
-  endTurn?: () => void;
+  endPeriod?: () => void;
 }
 
 /** A call that has found its queue busy. */
@@ -50,8 +50,8 @@ export function leavesOutcomeOpen(status: number): boolean {
 }
 
 /**
- * It is never repeated, since that could undo a later write of a caller who has given up. It ends with the client, or
- * when no caller waits for it any more.
+ * It is never repeated, since that could undo a later write of a caller who has given up. It ends with the client,
+ * when a `set` gives up, or when no caller waits for it any more.
  */
 export class SharedRequest {
   readonly #host: Host;
@@ -75,7 +75,7 @@ export class SharedRequest {
     const sent = await this.#host.sendFrames(frames, this.#aborted.signal);
     const status = sent.response?.status ?? 0;
     this.#head = sent.stream?.head;
-    if (this.#head && status === 200 && this.#unanswered > 0) await this.#receive(this.#head, sent.token);
+    if (this.#head && status === 200 && !this.#aborted.signal.aborted) await this.#receive(this.#head, sent.token);
     else this.#head?.destroy();
 
     // Each unanswered call goes on alone.
@@ -84,9 +84,10 @@ export class SharedRequest {
   }
 
   /** Notes that a call has given up. */
-  leave(): void {
+  leave(call: Call): void {
     this.#unanswered--;
-    if (this.#unanswered > 0) return;
+    // Only a hang-up stops a `set` in the sidecar, where it could otherwise overwrite its caller's next write.
+    if (call.frame.method !== "PUT" && this.#unanswered > 0) return;
     this.#aborted.abort();
     this.#head?.destroy();
   }

@@ -21,7 +21,9 @@ const LONG_PATH = 4 << 10;
 const MAX_PATH = 56 << 10;
 /** The agent keeps as many connections as were in use at once, up to this number. */
 const MAX_IDLE_CONNECTIONS = 1024;
-/** A sidecar without the route for shared requests gets single calls for so many milliseconds. */
+/** A sidecar or proxy refuses the route for shared requests with these. */
+const UNSUPPORTED_STATUSES = new Set([403, 404, 405]);
+/** Calls then go alone for so many milliseconds. */
 const SINGLY_PERIOD = 60_000;
 
 export interface ClientOptions {
@@ -113,7 +115,7 @@ export class Sidecar extends Transport implements Host {
       return (await this.#repeat(request, state, queued)).response;
     } finally {
       // The call may end before it has made an attempt.
-      queued.endTurn?.();
+      queued.endPeriod?.();
     }
   }
 
@@ -128,7 +130,7 @@ export class Sidecar extends Transport implements Host {
     const content = { type: CALLS, bytes };
     const request = { method: "POST", path: "/calls", content, signal, isStream: true } as const;
     const sent = await this.#attempt(request, { deadline: Infinity });
-    if (sent.response?.status === 404) this.#singlyUntil = performance.now() + SINGLY_PERIOD;
+    if (UNSUPPORTED_STATUSES.has(sent.response?.status ?? 0)) this.#singlyUntil = performance.now() + SINGLY_PERIOD;
     return sent;
   }
 
@@ -148,7 +150,7 @@ export class Sidecar extends Transport implements Host {
     let last: Attempt | undefined = queued.response || queued.error ? queued : undefined;
     for (; last || (!this.closed.aborted && !request.signal?.aborted); last = undefined) {
       last ??= await this.#attempt(request, state);
-      queued.endTurn?.();
+      queued.endPeriod?.();
       if (isAnswered(last)) return last;
       let wait = RETRY_PAUSE;
       if (last.response) {

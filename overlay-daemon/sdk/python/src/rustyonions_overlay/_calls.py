@@ -41,7 +41,7 @@ class Queue[C: Call](ABC):
     """
 
     # How often a sender lets others run, at most, so that the callers that were just answered can call again.
-    _MAX_TURNS: int
+    _MAX_YIELDS: int
 
     def __init__(self, route: Route, pool: Pool) -> None:
         self._route = route
@@ -126,8 +126,8 @@ class Queue[C: Call](ABC):
         finally:
             self._senders.discard(wake)
 
-        # Without these turns, two halves of the callers would alternate.
-        for _ in range(self._MAX_TURNS):
+        # Without these yields, two halves of the callers would alternate.
+        for _ in range(self._MAX_YIELDS):
             count_before = request.call_count
             yield 0
             if request.call_count == count_before:

@@ -25,6 +25,11 @@ def encode_call(method: str, path: str, headers: Mapping[str, str], body: bytes)
     return line.encode() + body
 
 
+def is_set(frame: bytes) -> bool:
+    """Whether `encode_call` has made the frame for a `set`."""
+    return frame.startswith(b'{"method":"PUT"')
+
+
 class AnswerReader:
     """Parses the answers of one response. After any exception, it is of no further use."""
 

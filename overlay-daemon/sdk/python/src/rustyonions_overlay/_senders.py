@@ -37,7 +37,7 @@ class _ThreadCall(Call):
 class _ThreadQueue(Queue[_ThreadCall]):
     """Each sender has a thread of the library, where no signal handler raises and no caller's timeout strikes."""
 
-    _MAX_TURNS = 8
+    _MAX_YIELDS = 8
 
     def __init__(self, route: Route, pool: Pool) -> None:
         super().__init__(route, pool)
@@ -122,7 +122,7 @@ class _TaskCall(Call):
 class _LoopQueue(Queue[_TaskCall]):
     """It belongs to one event loop. One timer serves the deadlines of all its calls."""
 
-    _MAX_TURNS = 1
+    _MAX_YIELDS = 1
 
     def __init__(self, route: Route, pool: Pool, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(route, pool)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from time import monotonic
 
 from ._channel import Channel
-from ._frames import CALLS, AnswerReader
+from ._frames import CALLS, AnswerReader, is_set
 from ._http import Address, Response
 from ._pool import Pool
 from ._signals import raise_if_foreign
@@ -22,7 +22,9 @@ _MAX_CALLS = 256
 _MAX_BYTES = 64 << 10
 # A request that is so many seconds late takes no more calls. A signal handler may have kept its sender from running.
 _MAX_LATENESS = 1.0
-# After a sidecar has said that it lacks the route, calls go alone for so many seconds.
+# A sidecar or proxy refuses the route with these.
+_UNSUPPORTED_STATUSES = (403, 404, 405)
+# Calls then go alone for so many seconds.
 _UNSUPPORTED_PAUSE = 60.0
 
 
@@ -107,9 +109,12 @@ class SharedRequest:
         """Removes a call that has no response. Returns whether the sidecar may have begun it."""
         was_unsent = self._unsent.pop(call, False)
         self._unanswered.pop(call, False)
-        if not (self.open_until or self._unsent or self._unanswered):
+        may_be_begun = call.may_be_begun and not was_unsent
+        has_callers = self.open_until or self._unsent or self._unanswered
+        # Only a hang-up stops a `set` in the sidecar, where it could otherwise overwrite its caller's next write.
+        if not has_callers or (may_be_begun and is_set(call.frame)):
             self._abort()
-        return call.may_be_begun and not was_unsent
+        return may_be_begun
 
     def close(self) -> list[Call]:
         self.open_until = 0.0
@@ -170,7 +175,7 @@ class SharedRequest:
 
     def _handle_head(self, head: Response, calls: list[Call]) -> bool:
         """Returns whether answers follow."""
-        if head.status_code == 404:
+        if head.status_code in _UNSUPPORTED_STATUSES:
             self._route.unsupported_until = monotonic() + _UNSUPPORTED_PAUSE
         if not head.is_success and not head.leaves_effect_unknown:
             for call in calls:

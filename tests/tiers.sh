@@ -155,6 +155,9 @@ tier_upgrades() {
     # A first run also builds the previous release.
     tests_in namespaces partitions::versions:: --ignored
     tests_in nodes upgrades::
+    need_languages && need_programs || return
+    OVERLAY_PREVIOUS_PROGRAMS=$(tests/tools/releases/build "$previous_release") \
+        check "today's libraries with its sidecar" libraries suite -k sidecar_of_0_12
 }
 
 tier node-failures on-demand "real nodes that are drained, cut off and stopped under load, and a lost zone; needs root"

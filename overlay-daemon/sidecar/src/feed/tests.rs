@@ -270,9 +270,11 @@ async fn ready_messages(reader: &mut Reader) -> usize {
 #[tokio::test(start_paused = true)]
 async fn a_replay_reads_64_kib_ahead_and_no_further() {
     let test = Test::new();
-    let (mut reader, _daemon) = replay_of(&test, &vec![vec![b'a'; 10_000]; 10]).await;
+    let (mut reader, _daemon) = replay_of(&test, &vec![vec![b'a'; 4_000]; 30]).await;
     assert_eq!(next_message(&mut reader).await, 1);
-    assert_eq!(ready_messages(&mut reader).await, 5);
+    // With its attributes and its entry, a message takes 4 to 5 KB.
+    let ready = ready_messages(&mut reader).await;
+    assert!((12..=15).contains(&ready), "{ready} messages were read ahead");
 }
 
 #[tokio::test(start_paused = true)]

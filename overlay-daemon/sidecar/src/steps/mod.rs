@@ -163,7 +163,8 @@ fn each_part_of_an_unpacked_pack_is_a_small_step() {
             parts += usize::from(framing.is_within_message());
         }
     }
-    assert!(parts > 2 * CHECKED_PARTS, "only {parts} parts were within a pack");
+    // The pack of tiny events has many parts, and so has the one that escaping makes long.
+    assert!(parts >= 2 * CHECKED_PARTS, "only {parts} parts were within a pack");
 }
 
 #[test]

@@ -152,7 +152,7 @@ impl Shape {
         bodies.extend(lines.into_iter().map(|line| line + "\n"));
         bodies.push(call("GET", &format!("/values/{}", self.url_text(bytes - 128, rng)), "", ""));
         for value in self.header_values(bytes / 4) {
-            let headers = format!(r#""overlay-sender":{}"#, serde_json::Value::from(value));
+            let headers = format!(r#""overlay-sender":{}"#, serde_json::to_string(&value).unwrap_or_default());
             bodies.push(call("POST", "/topics/shared", &headers, ""));
         }
         for body in self.values(bytes - 256, rng) {

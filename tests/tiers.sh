@@ -228,7 +228,7 @@ tier_sdk() {
     need openssl && need_programs || return
     # The cases mostly wait.
     check "the suite without its slow cases" libraries suite --numprocesses 6 -m "not slow"
-    check "programs for released versions" libraries released
+    check "programs for released versions" libraries released --numprocesses 4
 }
 
 tier sdk-suite on-demand,release "the whole suite, which judges those libraries while sidecars, tokens and the mesh fail"

@@ -15,7 +15,7 @@ use crate::svg::{Chart, Curve, Panel};
 const RESULTS: &str = "tests/RESULTS.md";
 const PICTURE: &str = "tests/docs/results.svg";
 
-/// Draws tests/docs/results.svg from the tables of `hits`, `values`, `applications` and `links` in tests/RESULTS.md.
+/// Draws tests/docs/results.svg from the tables of `hits`, `calls` and `links` in tests/RESULTS.md.
 #[derive(Parser)]
 #[command(name = "tests/bench picture", bin_name = "tests/bench picture")]
 struct Arguments {}
@@ -88,30 +88,36 @@ fn delivered_load(page: &str) -> Result<Panel<'_>> {
     })
 }
 
+/// The rate of a row of `calls`, through the library for Go or its peer's client.
+fn rate_in_go<'a>(page: &'a str, row: &str, system: &str) -> Result<Figure<'a>> {
+    results::figure(page, &[row, "Go"], &format!("{system}: calls/s")).context(RESULTS)
+}
+
 fn reads(page: &str) -> Result<Panel<'_>> {
-    let figure = |system| results::figure(page, &[system, "one value"], "16 at once: reads/s").context(RESULTS);
+    let figure = |system| rate_in_go(page, "`get`", system);
     Ok(Panel {
-        title: "Reads a second",
-        note: "100 bytes, 16 readers, 2 cores for everything · more is better",
+        title: "Reads a second in Go",
+        note: "100 bytes, 32 callers, 2 cores for everything · more is better",
         unit: "",
         chart: Chart::Bars(vec![
-            ("overlay, from the sidecar's local copy", figure("overlay-daemon")?),
-            ("NATS KV, asking a server for each read", figure("NATS KV")?),
-            ("etcd, asking a server for each read", figure("etcd")?),
+            ("overlay, from the sidecar's local copy", figure("overlay")?),
+            ("NATS KV, asking a server for each read", figure("NATS")?),
+            ("Redis, with automatic pipelining", figure("Redis")?),
         ]),
     })
 }
 
 fn messages(page: &str) -> Result<Panel<'_>> {
-    let figure = |system| results::figure(page, &[system], "32 publishers: messages/s").context(RESULTS);
+    let publish = |system| rate_in_go(page, "`publish` to 8 subscribers", system);
     Ok(Panel {
-        title: "Messages a second to 8 subscribers",
-        note: "256 bytes, 32 publishers, three servers · more is better",
+        title: "Messages a second to 8 subscribers in Go",
+        note: "256 bytes, 32 callers, three servers · more is better",
         unit: "",
         chart: Chart::Bars(vec![
-            ("overlay, with TLS and a sidecar for each", figure("overlay-daemon")?),
-            ("JetStream, without TLS", figure("JetStream")?),
-            ("NATS core, with TLS and no copy", figure("NATS core, TLS")?),
+            ("overlay, with a publisher", rate_in_go(page, "a publisher to 8 subscribers", "overlay")?),
+            ("overlay, with a publish for each", publish("overlay")?),
+            ("JetStream, without TLS", publish("NATS")?),
+            ("Redis streams, without TLS", publish("Redis")?),
         ]),
     })
 }

@@ -74,9 +74,9 @@ pub enum PublishError {
 }
 
 /// The daemon can't add this to its message, which sidecars of 0.12 compare as a whole.
-const SUBJECT_ADVICE: &str = ": it must be for the program that connects to the daemon. For an injected sidecar, pass \
-                              --sidecar to 'overlay-operator token create'. For any other, pass --principal with the \
-                              SPIFFE ID of its certificate, or neither if it uses --socket";
+const SUBJECT_ADVICE: &str = ": it must be for the program that connects to the daemon. Give 'overlay-operator token \
+                              create' --sidecar for an injected sidecar, --client or --principal for a program with \
+                              a certificate, and none of these for one that uses --socket";
 
 /// An error answer of the daemon.
 // Programs can construct it, so it can't get another field. Code that needs the `ErrorReason` reads the frame.

@@ -86,8 +86,15 @@ def test_a_signal_handler_may_interrupt_an_invalidation(world, sidecar, relay, n
     until(lambda: witness.invalidated() == keys)
 
 
-def test_what_a_signal_handler_raises_reaches_the_caller(world, sidecar, name):
-    run(world, sidecar, "interrupted.py", name)
+@pytest.mark.parametrize("kind", ["KeyboardInterrupt", "SystemExit", "TimeLimit", "TimeoutError"])
+def test_what_a_signal_handler_raises_reaches_the_caller(world, sidecar, name, kind):
+    run(world, sidecar, "interrupted.py", name, kind, "threads")
+
+
+@pytest.mark.parametrize("kind", ["TimeLimit", "TimeoutError"])
+def test_what_a_signal_handler_raises_reaches_the_task(world, sidecar, name, kind):
+    """The other two kinds end an event loop."""
+    run(world, sidecar, "interrupted.py", name, kind, "asyncio")
 
 
 def test_it_works_in_a_second_interpreter(world, sidecar, name):

@@ -1,4 +1,7 @@
-"""Raises at each call within a request, as a signal handler can, and in each wait. The argument is a topic and key."""
+"""Raises at each call within a request, as a signal handler can, and in each wait.
+
+The arguments are a topic and key, the name of the exception, and `threads` or `asyncio`.
+"""
 
 import asyncio
 import itertools
@@ -50,7 +53,8 @@ def interrupt_wait(action, kind, delay=0):
     sys.exit(f"{kind} is lost")
 
 
-name = sys.argv[1]
+name, kind_name, flavour = sys.argv[1:]
+kinds = {kind.__name__: kind for kind in [KeyboardInterrupt, SystemExit, TimeLimit, TimeoutError]}
 large = f"{name}/large"
 logging.getLogger("rustyonions_overlay").addHandler(logging.NullHandler())
 client = Client()
@@ -102,9 +106,8 @@ class Subscriber:
         assert step > 20
 
 
-subscriber = Subscriber(name, None)
-
-for kind in [KeyboardInterrupt, SystemExit, TimeLimit, TimeoutError]:
+def interrupt_thread(kind: type[BaseException]) -> None:
+    subscriber = Subscriber(name, None)
     for action in [lambda: client.get(name, timeout=30), lambda: client.list(large, timeout=30)]:
         for step in itertools.count():
             action()
@@ -118,11 +121,13 @@ for kind in [KeyboardInterrupt, SystemExit, TimeLimit, TimeoutError]:
     subscriber.receive()
     with socket.create_server(("127.0.0.1", 0)) as silent:
         unanswered = Client(f"http://127.0.0.1:{silent.getsockname()[1]}")
-        interrupt_wait(lambda unanswered=unanswered: unanswered.get(name, timeout=30), kind)
+        interrupt_wait(lambda: unanswered.get(name, timeout=30), kind)
         # The handler raises when the socket's own timeout is due, too.
-        interrupt_wait(lambda unanswered=unanswered: unanswered.get(name, timeout=1), kind, delay=1)
+        interrupt_wait(lambda: unanswered.get(name, timeout=1), kind, delay=1)
 
-# The other two kinds end an event loop.
-for kind in [TimeLimit, TimeoutError]:
+
+if flavour == "threads":
+    interrupt_thread(kinds[kind_name])
+else:
     with asyncio.Runner() as runner:
-        Subscriber(f"{name}.{kind.__name__}", runner).interrupt_each_step(kind)
+        Subscriber(name, runner).interrupt_each_step(kinds[kind_name])

@@ -6,7 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use overlay_tests::local_mesh::{Mesh, one_mesh};
+use overlay_tests::http::sample;
+use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 use overlay_tests::programs::{self, ensure_same_members, recorded};
 use overlay_tests::{objects, profile};
 use serde_json::{Value, json};
@@ -18,7 +19,7 @@ const ACCEPTING: &str = "head -n 1 live/alerts.yml >> told";
 /// A mesh, whose folder has the originals `first` and `second` of a release, and a folder for each of its followers.
 struct Site {
     mesh: Mesh,
-    socket: PathBuf,
+    daemon: Daemon,
     /// The recorded values, with the reports.
     values: Vec<Value>,
 }
@@ -31,8 +32,8 @@ impl Site {
                 programs::command("tar").arg("-xpf").arg(recording.join(archive)).current_dir(mesh.folder()),
             )?;
         }
-        let socket = mesh.ready()?.swap_remove(0).socket;
-        Ok(Self { mesh, socket, values: serde_json::from_slice(&fs::read(recording.join("values.json"))?)? })
+        let daemon = mesh.ready()?.swap_remove(0);
+        Ok(Self { mesh, daemon, values: serde_json::from_slice(&fs::read(recording.join("values.json"))?)? })
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -40,7 +41,7 @@ impl Site {
     }
 
     fn run(&self, arguments: &[&str]) -> Result<String> {
-        objects::output(objects::command(&self.socket, arguments)?.current_dir(self.mesh.folder()))
+        objects::output(objects::command(&self.daemon.socket, arguments)?.current_dir(self.mesh.folder()))
     }
 
     /// A member of the key `folder`, as it was recorded.
@@ -54,21 +55,22 @@ impl Site {
         Ok(serde_json::from_str::<Value>(&self.run(&["value", "list", "folder", "-o", "json"])?)?[member].take())
     }
 
-    /// Gives both keys the second version, and makes the mesh lose its content, so that no download can succeed.
-    fn sync_without_content(&self) -> Result<()> {
-        for (path, key) in [("second", "folder"), ("second/alerts.yml", "file")] {
-            let content = self.run(&["value", "sync", "--allow-private", path, key])?;
-            objects::lose_content(&self.socket, key)?;
-            ensure!(self.run(&["has", content.trim()]).is_err(), "the mesh still has {key}");
-        }
-        Ok(())
+    /// Gives both keys the second version.
+    fn sync_second(&self) -> Result<()> {
+        self.run(&["value", "sync", "--allow-private", "second", "folder"])?;
+        self.run(&["value", "sync", "second/alerts.yml", "file"]).map(drop)
+    }
+
+    /// How many requests for objects the daemon has answered. Each download needs one.
+    fn object_reads(&self) -> Result<f64> {
+        sample(&self.daemon.metrics()?, "request_latency_seconds_count", r#"route="object_read""#)
     }
 
     /// Runs today's follower in the place of a recorded one, until it has a verdict.
     fn follow(&self, follower: &str, script: &str) -> Result<String> {
         let [key, path] = if is_of_file(follower) { ["file", "live/alerts.yml"] } else { ["folder", "live/"] };
         let arguments = ["value", "follow", key, path, "--once", "--timeout", "1m", "--exec", script];
-        objects::output(objects::command(&self.socket, &arguments)?.current_dir(self.path(follower)))
+        objects::output(objects::command(&self.daemon.socket, &arguments)?.current_dir(self.path(follower)))
     }
 
     fn told(&self, follower: &str) -> String {
@@ -178,12 +180,16 @@ fn reports_count_by_their_content() -> Result<()> {
 fn folders_are_taken_over_without_a_download() -> Result<()> {
     for recording in recorded("files")? {
         let site = Site::start(&recording)?;
-        site.sync_without_content()?;
+        site.sync_second()?;
+        let reads = site.object_reads()?;
         for follower in ["confirmed", "confirmed-file", "unconfirmed", "unconfirmed-file"] {
             site.follow(follower, ACCEPTING).context(follower)?;
             site.ensure_version(follower, "second")?;
             assert_eq!(site.told(follower), if follower.starts_with("un") { "# second\n" } else { "" }, "{follower}");
+            ensure!(site.object_reads()? <= reads, "{follower} has downloaded its files");
         }
+        site.run(&["value", "follow", "folder", "empty/", "--once"])?;
+        ensure!(site.object_reads()? > reads, "the metric does not show a download");
     }
     Ok(())
 }
@@ -193,8 +199,7 @@ fn folders_are_taken_over_without_a_download() -> Result<()> {
 fn the_last_good_version_comes_back() -> Result<()> {
     for recording in recorded("files")? {
         let site = Site::start(&recording)?;
-        site.run(&["value", "sync", "--allow-private", "second", "folder"])?;
-        site.run(&["value", "sync", "second/alerts.yml", "file"])?;
+        site.sync_second()?;
         for follower in ["unconfirmed", "unconfirmed-file"] {
             let verdict = site.follow(follower, &format!("{ACCEPTING}; grep -q first live/alerts.yml"));
             ensure!(verdict.is_err(), "{follower} has accepted the second version");

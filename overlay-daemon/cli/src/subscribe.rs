@@ -111,6 +111,9 @@ impl StateReport {
     }
 }
 
+/// Each write wakes another thread, so the events of a pack share writes of about this size.
+const WRITE_BYTES: usize = 64 << 10;
+
 /// Writes the messages of a subscription.
 struct Printer<W> {
     output: W,
@@ -158,14 +161,18 @@ impl<W: AsyncWrite + Unpin> Printer<W> {
 
     async fn print_message(&mut self, message: &ReceivedMessage) -> Result<(), CliError> {
         let mut events = message.events();
+        let mut text = Vec::new();
         while self.wants_more()
             && let Some(event) = events.next()
         {
             self.received += 1;
-            let text = self.format.event(self.tenant, self.origin.as_ref(), &event);
-            self.write(&text).await?;
+            text.extend_from_slice(&self.format.event(self.tenant, self.origin.as_ref(), &event));
+            if text.len() >= WRITE_BYTES {
+                self.write(&text).await?;
+                text.clear();
+            }
         }
-        Ok(())
+        if text.is_empty() { Ok(()) } else { self.write(&text).await }
     }
 
     fn wants_more(&self) -> bool {

@@ -61,16 +61,13 @@ pub(crate) async fn share(
     // Most reads are answered from the copy.
     let mut answers = Answers::new(calls.len(), budget, &own_memory);
     let mut waiting = Vec::new();
-    let mut has_answer = false;
+    let call_count = calls.len();
     for (index, Call { mut head, body }) in calls.into_iter().enumerate() {
         if let Some(authorization) = &authorization {
             head.headers.insert(AUTHORIZATION, authorization.clone());
         }
         match routes.answer_at_once(&head) {
-            Some(response) => {
-                answers.push(index, response);
-                has_answer = true;
-            }
+            Some(response) => answers.push(index, response),
             None => {
                 head.extensions.insert(Shared);
                 let memory = own_memory.count(CALL_BYTES + body.len());
@@ -83,6 +80,7 @@ pub(crate) async fn share(
     }
 
     // The head of the response comes with the first answers, which saves the client a wake-up.
+    let has_answer = waiting.len() < call_count;
     let running = Running::begin(Arc::clone(routes), waiting, answers);
     if has_answer {
         running.progress.has_news.notify_one();

@@ -267,6 +267,10 @@ pub struct Follow {
     /// The last message that this same daemon process delivered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<MessageId>,
+    /// Without `counts`: the daemon processes that have served the subscription, each with the count 0. If the mesh does
+    /// not know one of them, it can't know what that daemon has accepted either, and reports a gap.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub visited: Option<Counts>,
 }
 
 /// What a client says of an object before its bytes.

@@ -29,10 +29,12 @@ pub use progress::{Progress, Reached};
 pub use table::{Contact, Count, Item, Name, Retirement, Row, Stage, Table};
 
 /// The version of these records, which daemons tell each other in HELLO.
-pub const VERSION: u16 = 8;
+pub const VERSION: u16 = 9;
+/// The lowest version of a daemon that accepts [`Follow::visited`](crate::control::Follow::visited).
+pub const VISITED_VERSION: u16 = 9;
 /// The lowest version that a daemon may name in HELLO.
 pub const MIN_DAEMON_VERSION: u16 = 8;
-/// The lowest version that a client may name in HELLO. Later ones have changed only what daemons send each other.
+/// The lowest version that a client may name in HELLO. Later ones have changed nothing that a client receives.
 pub const MIN_CLIENT_VERSION: u16 = 5;
 /// Messages that one ACK lists, at most.
 pub const MAX_ACK_IDS: usize = 1_024;

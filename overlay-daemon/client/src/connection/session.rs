@@ -84,6 +84,8 @@ pub struct Session<S> {
     writer: WriteHalf<S>,
     max_inflight: u32,
     daemon: Option<Incarnation>,
+    /// The version of the daemon's records.
+    version: u16,
     received: BytesMut,
     /// Events that arrived before the answer to the START of their stream.
     early_events: VecDeque<Frame>,
@@ -119,6 +121,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             writer,
             max_inflight: 1,
             daemon: None,
+            version: 0,
             received: BytesMut::new(),
             early_events: VecDeque::new(),
             send_queue: SendQueue::default(),
@@ -144,6 +147,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             return Err(SessionError::Protocol("the daemon is too old for this client: upgrade it to 0.11 first"));
         }
         session.max_inflight = reply.max_inflight;
+        session.version = reply.daemon.as_ref().map_or(0, |daemon| daemon.records);
         session.daemon = reply.daemon.map(|daemon| daemon.incarnation);
         Ok(session)
     }
@@ -158,6 +162,10 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     #[must_use]
     pub fn daemon(&self) -> Option<Incarnation> {
         self.daemon
+    }
+
+    pub(crate) fn version(&self) -> u16 {
+        self.version
     }
 
     /// When the daemon last sent anything, or took what this side has to say.

@@ -366,7 +366,7 @@ impl Driver {
         let tenant = self.tenant;
         let token = self.token.read();
         self.withdrawal = WithdrawalCheck::new(token.as_deref().unwrap_or_default());
-        let request = self.subscription.request(daemon, self.time);
+        let request = self.subscription.request(daemon, session.version(), self.time);
         session.keep_fresh();
         let started = async move {
             let (stream, answer) = session.open_encoded(AppProto::PUBSUB, tenant, &token?, request).await?;

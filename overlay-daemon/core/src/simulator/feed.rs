@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 
 use overlay_protocol::client::subscriber::{Event, InvalidEvent, Item, Message, Start, SubscriptionState, TableSizes};
 use overlay_protocol::identity::TopicFilter;
+use overlay_protocol::record::VERSION;
 use overlay_protocol::time::Time;
 
 use super::clock::Clock;
@@ -153,7 +154,7 @@ impl Feed {
         let time = clock.at(network.now);
         match notice {
             Notice::Established(daemon) => {
-                let request = self.subscription.request(Some(daemon), time);
+                let request = self.subscription.request(Some(daemon), VERSION, time);
                 self.requested_at = network.now;
                 self.connection.start_following(request, network);
             }

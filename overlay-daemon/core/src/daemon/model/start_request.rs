@@ -83,7 +83,7 @@ impl StartRequest {
             (AppProto::PUBSUB, Operation::Publish { topic, nonce, after }) => Self::Publish { topic, nonce, after },
             (AppProto::PUBSUB, Operation::Subscribe { topics, since_ms, after }) => {
                 // `subscribe` is treated as a `follow` that has no `counts`, the message counts from which to resume.
-                Self::Subscribe(Follow { topics, counts: None, since_ms, after }, SubscriptionKind::Plain)
+                Self::Subscribe(Follow { topics, since_ms, after, ..Follow::default() }, SubscriptionKind::Plain)
             }
             (AppProto::OBJECTS, Operation::Put(put)) => Self::Objects(Purpose::Put(put)),
             (AppProto::OBJECTS, Operation::Remove { name }) => Self::Objects(Purpose::Remove(name)),

@@ -15,7 +15,7 @@
 //! position *in the log* is something else: the index of an entry in this daemon's log.
 
 use overlay_protocol::control::{Follow, MAX_TOPICS, START_DELAY_MS};
-use overlay_protocol::counts::{Cause, Counts};
+use overlay_protocol::counts::{Cause, Counts, Serial};
 use overlay_protocol::identity::{TenantId, Topic, TopicFilter};
 use overlay_protocol::message::MessageId;
 use overlay_protocol::record::{Progress, Reached};
@@ -39,6 +39,8 @@ const BYTES_PER_COUNT: u64 = 32;
 #[derive(Debug, Default)]
 struct RequestedStart {
     counts: Option<Counts>,
+    /// See [`Follow::visited`].
+    visited: Counts,
     /// The last message that this same daemon delivered to it.
     after: Option<MessageId>,
     /// Without counts and without a message, it gets a gap for what was published since then and is gone.
@@ -106,18 +108,19 @@ impl Cursor {
     ) -> Option<(Self, Progress)> {
         let is_resumable = kind == SubscriptionKind::Resumable;
         let ledger = cx.ledgers.get_mut(&tenant)?;
-        let Follow { topics, counts, since_ms, after } = request;
-        let awaits_origins_since = match &counts {
-            Some(counts) => ledger.note_unknown_origins(counts, now),
-            None => now,
-        };
-        let wants_only_new_messages = counts.is_none() && since_ms.is_none() && after.is_none();
+        let Follow { topics, counts, since_ms, after, visited } = request;
+        // Only its origins matter. A higher count would skip messages.
+        let visited: Counts =
+            visited.iter().flat_map(Counts::iter).map(|serial| Serial { number: 0, ..serial }).collect();
+        let named = counts.as_ref().unwrap_or(&visited);
+        let awaits_origins_since = ledger.note_unknown_origins(named, now);
+        let memory = if named.is_empty() { 0 } else { COUNTS_BASE_BYTES + BYTES_PER_COUNT * named.len() as u64 };
+        let wants_only_new_messages = named.is_empty() && since_ms.is_none() && after.is_none();
         let begins_now = wants_only_new_messages && !ledger.is_starting();
-        let memory = counts.as_ref().map_or(0, |counts| COUNTS_BASE_BYTES + BYTES_PER_COUNT * counts.len() as u64);
         let since = now.before(since_ms.unwrap_or(0));
         // A client asks for `START_DELAY_MS` more history than it needs. A loss within that margin is no gap.
         let needed_since = since.after(if since_ms.is_some() { START_DELAY_MS } else { 1 });
-        let start = RequestedStart { counts, after, needed_since };
+        let start = RequestedStart { counts, visited, after, needed_since };
         let mut cursor = Self {
             tenant,
             topics,
@@ -171,7 +174,7 @@ impl Cursor {
         if ledger.is_starting() || (ledger.may_lack_retirements(now) && start.counts.is_some()) {
             return;
         }
-        let RequestedStart { counts, after, needed_since } = std::mem::take(start);
+        let RequestedStart { counts, visited, after, needed_since } = std::mem::take(start);
         self.phase = Phase::Behind { unread: 0, is_slow: false };
         self.next_offer = log.end();
 
@@ -187,9 +190,10 @@ impl Cursor {
                 self.begin_after(last, counts, ledger);
             }
             (Some(counts), _) => self.begin_at_counts(counts, log, ledger),
-            (None, Some(last)) => self.begin_after(last, Counts::default(), ledger),
+            (None, Some(last)) => self.begin_after(last, visited, ledger),
             (None, None) => {
                 self.next = log.position_at(self.selection.since);
+                self.selection.covered = visited;
                 // Even a subscription to new messages may have waited for longer than the mesh keeps them.
                 self.add_gaps(ledger.positions().gone_since(needed_since, &self.topics));
             }

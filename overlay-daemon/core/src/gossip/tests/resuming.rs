@@ -75,6 +75,21 @@ fn an_unknown_origin_is_reported_without_a_ping() {
 }
 
 #[test]
+fn a_subscriber_without_counts_gets_a_gap_if_the_mesh_does_not_know_its_last_daemon() {
+    for (daemon, expected) in [(Incarnation(7), vec!["gap *"]), (OWN, vec![])] {
+        let mut test = Scripted::new(2);
+        test.run(5_000);
+        let request = Follow { visited: Some(counts(&[(daemon, 0)])), ..history(3_000) };
+        let mut subscriber = Subscriber::with(&mut test, request);
+        assert_eq!(listen(&mut subscriber, &mut test), NOTHING);
+        assert_eq!(subscriber.cause.is_some(), daemon != OWN);
+        test.run(20_000);
+        assert_eq!(listen(&mut subscriber, &mut test), expected);
+        assert_eq!(subscriber.cause, None);
+    }
+}
+
+#[test]
 fn a_subscriber_is_behind_until_the_old_messages_of_a_new_origin_are_fetched() {
     let mut test = Scripted::new(2);
     test.offer(LINK_A, 2);

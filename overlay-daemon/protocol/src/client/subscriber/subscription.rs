@@ -14,11 +14,11 @@ use super::reassembly::{InvalidEvent, Message, Reassembly, Received};
 use super::start::Start;
 use super::tables::TableSizes;
 use crate::control::{Follow, LaterOperation, json};
-use crate::counts::Cause;
+use crate::counts::{Cause, Counts, Serial};
 use crate::doubt::{Doubt, GRACE_MS};
 use crate::freshness::{FRESH_MS, Freshness, PONG_TIMEOUT_MS};
 use crate::identity::{Incarnation, TenantId, Topic, TopicFilter};
-use crate::record::{Progress, Reached, Record};
+use crate::record::{Progress, Reached, Record, VISITED_VERSION};
 use crate::time::{Millis, Time};
 
 /// A daemon that is current has everything that was accepted at least this long ago.
@@ -58,6 +58,11 @@ struct Stream {
     is_told_counts: bool,
 }
 
+/// Whether a daemon with this doubt has not joined its mesh, or is cut off from all of it.
+fn is_outside_mesh(cause: Cause) -> bool {
+    matches!(cause, Cause::Isolated | Cause::Starting)
+}
+
 /// Follows the messages of some topics, and hands out each once and in its publisher's order.
 ///
 /// In each session:
@@ -79,6 +84,8 @@ pub struct SubscriptionState {
     owes_gap: bool,
     /// The position without its time, which the watermark keeps.
     position: Position,
+    /// The daemons that have served it since it has had no counts: see [`Follow::visited`].
+    visited: Counts,
     max_origins: usize,
     watermark: Watermark,
     flows: Flows,
@@ -104,6 +111,7 @@ impl SubscriptionState {
             tenant,
             topics,
             position: start.position(time.unix_ms),
+            visited: Counts::default(),
             max_origins: TableSizes::DEFAULT.origins,
             watermark: Watermark::new(start.age_ms(time), time),
             owes_gap: start.needs_gap(),
@@ -125,9 +133,9 @@ impl SubscriptionState {
         Self { flows: Flows::new(sizes.flows), max_origins: sizes.origins, ..self }
     }
 
-    /// Begins a session, and returns the payload of its START. `daemon` is the process that HELLO has named.
-    /// An earlier session counts as ended.
-    pub fn request(&mut self, daemon: Option<Incarnation>, time: Time) -> Bytes {
+    /// Begins a session, and returns the payload of its START. `daemon` is the process that HELLO has named, and `version`
+    /// is that of its records. An earlier session counts as ended.
+    pub fn request(&mut self, daemon: Option<Incarnation>, version: u16, time: Time) -> Bytes {
         self.handle_disconnected(time);
         // "Now" means the time of the request that a daemon accepts, not that of the first attempt.
         if let Some(start @ (Start::Now | Start::Since(_))) = &self.start {
@@ -156,7 +164,9 @@ impl SubscriptionState {
             Some((delivered_by, message)) if daemon == Some(delivered_by) && !self.position.is_exact => Some(message),
             _ => None,
         };
-        json(&LaterOperation::Follow(Follow { topics, counts: self.position.counts.clone(), since_ms, after }))
+        let counts = self.position.counts.clone();
+        let visited = (version >= VISITED_VERSION && !self.visited.is_empty()).then(|| self.visited.clone());
+        json(&LaterOperation::Follow(Follow { topics, counts, since_ms, after, visited }))
     }
 
     /// The daemon has accepted the request, with this payload.
@@ -341,7 +351,7 @@ impl SubscriptionState {
     /// Whether another daemon may serve the subscription better than the one in this session.
     #[must_use]
     pub fn wants_another_daemon(&self) -> bool {
-        let is_cut_off = self.doubt().is_some_and(|doubt| matches!(doubt.cause, Cause::Isolated | Cause::Starting));
+        let is_cut_off = self.doubt().is_some_and(|doubt| is_outside_mesh(doubt.cause));
         self.stream.as_ref().is_some_and(|stream| stream.is_silent || is_cut_off)
     }
 
@@ -397,9 +407,13 @@ impl SubscriptionState {
                 if is_long_ago && progress.doubt.is_none() {
                     self.inexact_session_ended_at = None;
                 }
+                self.visited = Counts::default();
                 self.position.counts = Some(counts);
                 self.position.is_exact = is_exact && self.inexact_session_ended_at.is_none();
             }
+        }
+        if !progress.doubt.is_some_and(|(cause, _)| is_outside_mesh(cause)) {
+            self.note_visit();
         }
         let Some(stream) = &mut self.stream else { return };
         stream.is_told_counts |= has_counts;
@@ -413,6 +427,15 @@ impl SubscriptionState {
             None => self.doubt.clear(),
         }
         self.renew_deadline();
+    }
+
+    /// Counts always name a daemon, so that a mesh which has lost that daemon reports a gap. Until there are counts, the
+    /// list of visited daemons does that.
+    fn note_visit(&mut self) {
+        let Some(origin) = self.stream.as_ref().and_then(|stream| stream.daemon) else { return };
+        if self.position.counts.is_none() && self.visited.len() < self.max_origins {
+            self.visited.raise(Serial { origin, number: 0 });
+        }
     }
 
     /// Returns the message, or a gap that must come before it. None if it is a repetition.

@@ -3,6 +3,7 @@
 use super::*;
 use crate::client::subscriber::flows::{FlowMessage, Flows, Novelty};
 use crate::control::{Follow, LaterOperation, START_DELAY_MS, parse};
+use crate::record::{MIN_DAEMON_VERSION, VERSION};
 
 const DAEMON: Option<Incarnation> = Some(Incarnation(1));
 
@@ -20,7 +21,7 @@ fn new(start: Start) -> SubscriptionState {
 
 /// Begins a session, in which the daemon gives this answer. Returns what the subscription has asked for.
 fn connect(subscription: &mut SubscriptionState, daemon: Option<Incarnation>, answer: &Record, ms: u64) -> Follow {
-    let LaterOperation::Follow(follow) = parse(&subscription.request(daemon, at(ms))).unwrap() else {
+    let LaterOperation::Follow(follow) = parse(&subscription.request(daemon, VERSION, at(ms))).unwrap() else {
         panic!("another operation")
     };
     subscription.handle_answer(answer.encode(), at(ms)).unwrap();
@@ -306,9 +307,26 @@ fn only_a_timely_answer_keeps_a_subscription_current() {
 #[test]
 fn a_late_answer_to_the_request_makes_no_subscription_current() {
     let mut subscription = new(Start::Now);
-    subscription.request(DAEMON, at(0));
+    subscription.request(DAEMON, VERSION, at(0));
     subscription.handle_answer(progress(None, Reached::Unchanged).encode(), at(9_000)).unwrap();
     assert_eq!(subscription.doubt().map(|doubt| doubt.cause), Some(Cause::Behind));
+}
+
+#[test]
+fn a_subscription_without_counts_names_the_daemons_of_a_mesh_that_have_served_it() {
+    let mut subscription = new(Start::Now);
+    let causes = [Cause::Starting, Cause::Partition, Cause::Isolated, Cause::Behind];
+    for (daemon, cause) in (1..).zip(causes) {
+        connect(&mut subscription, Some(Incarnation(daemon)), &progress(Some(cause), Reached::Unchanged), 0);
+    }
+    // A daemon of 0.12 would reject the member.
+    let request = subscription.request(DAEMON, MIN_DAEMON_VERSION, at(0));
+    assert!(matches!(parse(&request), Some(LaterOperation::Follow(Follow { visited: None, .. }))));
+
+    let follow = connect(&mut subscription, DAEMON, &progress(None, reached(&[(1, 0)])), 0);
+    assert_eq!(follow.visited, Some(counts(&[(2, 0), (4, 0)])));
+    let follow = connect(&mut subscription, DAEMON, &progress(None, Reached::Unchanged), 0);
+    assert_eq!(follow.visited, None);
 }
 
 #[test]
@@ -318,7 +336,7 @@ fn a_saved_position_is_not_current_until_a_daemon_says_so() {
     let follow = connect(&mut subscription, DAEMON, &progress(Some(Cause::Behind), Reached::Unchanged), 0);
     assert_eq!(follow.counts, Some(counts(&[(1, 5)])));
     assert_eq!(cause_at(&mut subscription, 0), Some(Cause::Behind));
-    subscription.request(DAEMON, at(0));
+    subscription.request(DAEMON, VERSION, at(0));
     assert_eq!(subscription.handle_answer(Bytes::new(), at(0)), Err(InvalidEvent::Record));
 }
 

@@ -39,16 +39,17 @@ pub struct Sidecar {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1_024, max = 65_535))]
     pub metrics_port: Option<i32>,
-    /// How subscribers get text that was published as application/octet-stream. Base64: in data_base64, like other
-    /// bytes, which also applies without this field. Text: in data, as any payload that is valid UTF-8, and every message,
-    /// even a CloudEvent, becomes the data of a new event. A change applies to new pods, and does not restart others.
+    /// Set this to Text if your publishers send text under a binary type, such as application/octet-stream. Subscribers
+    /// get each message as a CloudEvent. With Base64, which applies without this field, a payload of a binary type is
+    /// in the event's member data_base64. With Text, every payload that is valid UTF-8 is in the member data. Text has
+    /// a side effect: a CloudEvent that you publish no longer arrives unchanged, but as the data of a new event. A
+    /// change applies to new pods, and does not restart others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub octet_stream: Option<OctetStream>,
-    /// Compute resources of the sidecar's container. Without them, it requests 10m of cpu and 32Mi of memory, or nothing
-    /// in a BestEffort pod. If all other containers have a limit, it has one too: this one, or else 200m and 128Mi. In a
-    /// Guaranteed pod it requests its limits, with less cpu if it serves only small files. In a pod with pod-level
-    /// resources it shares these instead, and keeps within this memory limit by itself. Values outside a LimitRange are
-    /// moved into it. A change applies to new pods, and does not restart others.
+    /// Compute resources of the sidecar's container. By default, the operator chooses amounts that keep the pod in its
+    /// QoS class and fit the namespace's LimitRange. In a Burstable pod, for example, the sidecar requests 10m of cpu
+    /// and 32Mi of memory. The manual's page "Limits" has the other cases. A change applies to new pods, and does not
+    /// restart others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "resources")]
     pub resources: Option<Resources>,
@@ -79,11 +80,11 @@ pub struct Client {
 #[schemars(transform = require_topics_or_files)]
 pub struct Application {
     /// The ServiceAccount of the pods. It is the application's name in messages and metrics. At most 63 characters.
-    /// It must not contain `-sidecar.`.
     #[schemars(schema_with = "service_account")]
     pub service_account: String,
-    /// The namespace of the pods, if it is not that of the OverlayNode. Their label then has the value NAME.NAMESPACE of
-    /// the OverlayNode, and the application's name is NAMESPACE/SERVICEACCOUNT.
+    /// The namespace of the pods, if it is not that of the OverlayNode. The pods' label must then name the
+    /// OverlayNode's namespace too: for the OverlayNode mesh in the namespace infra, its value is mesh.infra. The
+    /// application's name includes its own namespace, such as shop/web for the ServiceAccount web in shop.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "dns_label")]
     pub namespace: Option<String>,
@@ -95,8 +96,8 @@ pub struct Application {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = bounds::RATE.min, max = bounds::RATE.max))]
     pub requests_per_second: Option<u32>,
-    /// How these pods get text that was published as application/octet-stream: Base64 or Text. Without it,
-    /// sidecar.octetStream applies. A change applies to new pods, and does not restart others.
+    /// Overrides sidecar.octetStream for this application's pods. A change applies to new pods, and does not restart
+    /// others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub octet_stream: Option<OctetStream>,
     /// Folders in the application's pods that are kept up to date with a key of the mesh. The pods also get the
@@ -135,8 +136,7 @@ pub struct Permissions {
     #[schemars(schema_with = "topics")]
     pub subscribe: Vec<TopicFilter>,
     /// The permissions for objects, which are blobs that are stored in the mesh under their hash. With get, the holder
-    /// may read any object whose name it knows. With put, it may store objects, and remove those that no value uses.
-    /// At most 2. A
+    /// may read any object whose name it knows. With put, it may store objects, and remove those that no value uses. A
     /// change issues new tokens, which reach running pods without a restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 2))]

@@ -78,15 +78,15 @@ pub struct FileMount {
     /// The pod's containers then see each other's processes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal: Option<Signal>,
-    /// The maximum size of one version of the files. The pods refuse a larger version. With amnesia, each pod requests
-    /// memory for three versions, and a version of more than about 1,000 files needs 8Ki more for each file. Default:
-    /// 1Mi. Range: 1Ki to 999Gi.
+    /// The maximum size of one version of the files. The pods refuse a larger version. With amnesia, the files are in
+    /// memory, and each pod requests enough for three versions of this size. If there are more than about 1,000 files,
+    /// set this field to their total size plus 8Ki for each file. Default: 1Mi. Range: 1Ki to 999Gi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "from_one_kibibyte")]
     pub max_size: Option<Size>,
     /// Whether the previous version of the files stays in the folder until the next change, for a program that reads
-    /// slowly. A program that watches a single file then gets no event for a change. Default: true only for a version
-    /// above 1Mi.
+    /// slowly. A program that watches a single file then gets no event for a change. By default, a version is kept only
+    /// if it is larger than 1Mi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_previous: Option<bool>,
     /// The permissions of the files, like defaultMode of a volume: 0440 in YAML, or 288 in JSON. In a pod, their owner and group
@@ -132,7 +132,7 @@ impl Notify {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Signal {
-    /// HUP, USR1 or USR2.
+    /// The signal to send.
     pub name: SignalName,
     /// The program's name as ps shows it, such as haproxy. Its children with that name get no signal. At most 255 characters.
     #[schemars(schema_with = "process_name")]

@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 /// A lasting trouble of a mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Finding {
-    /// Partitioned, which the condition Degraded reports. LinksMissing, DaemonsLagging, GossipThrottled, ZoneWeakness,
-    /// ZoneProtectionEnded or DoubtfulEntries, which are warnings. ValuesFull, WrongClock, SourceUnknown, ContentLost,
-    /// ValuesLost or ValuesExpiring, which the condition ValuesReady reports. The time of ValuesLost is
-    /// status.values.lostAt.
+    /// A fixed name for the problem, which a script can match. About connections: Partitioned, LinksMissing,
+    /// DaemonsLagging or GossipThrottled. About zones: ZoneWeakness or ZoneProtectionEnded. About ConfigMaps:
+    /// DoubtfulEntries. About values: ValuesFull, WrongClock, SourceUnknown, ContentLost, ValuesLost or ValuesExpiring.
+    /// The members problem and remedy explain each case.
     #[schemars(with = "String")]
     pub kind: FindingKind,
     /// What is wrong.

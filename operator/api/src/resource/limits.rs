@@ -25,34 +25,32 @@ pub struct Limits {
     /// Default: 4096. Range: 1 to 65536. A change applies without a restart.
     #[schemars(range(min = bounds::CONNECTIONS.min, max = bounds::CONNECTIONS.max))]
     pub max_pending: u32,
-    /// Memory for sessions, queues, uploads, cached messages, values and objects together, such as 128Mi or 2Gi. As the
-    /// part that values and objects leave fills, writes are rejected (see readiness). Up to half of that part caches
-    /// messages for repair. Set resources.limits.memory higher, or the container is killed first. Default: 128Mi with
-    /// profile Micronode, 1Gi with Macronode. Range: 8Mi to 999Gi. A change applies without a restart.
+    /// The memory budget of a daemon, such as 128Mi or 2Gi. Values and objects have their own shares of it, which are
+    /// values.memory and cache.memory. The rest is for sessions, queues, uploads and the history of messages. When that
+    /// rest is nearly full, the daemon rejects writes. Set the container's resources.limits.memory higher than the
+    /// budget, or the kernel may kill the daemon first. Default: 128Mi with profile Micronode, 1Gi with Macronode.
+    /// Range: 8Mi to 999Gi. A change applies without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<Size>,
-    /// Requests of all sessions that a daemon has not answered yet: messages, new subscriptions, and writes of values
-    /// and objects. Reads, watches, followers' reports and long uploads don't count. They are bound by 256 streams in a
-    /// session, and by 256 requests for objects in a daemon. Default: 512. Range: 1 to 1000000. A change applies
-    /// without a restart.
+    /// How many requests may wait for a daemon's answer at once, from all sessions together. Publishing, subscribing,
+    /// and writing values and objects count. Reads and watches don't. Default: 512. Range: 1 to 1000000. A change
+    /// applies without a restart.
     #[schemars(range(min = bounds::INFLIGHT.min, max = bounds::INFLIGHT.max))]
     pub inflight: u32,
-    /// Requests of all sessions that a daemon accepts per second, for messages, values and objects. A sidecar's first
-    /// read of a key doesn't count. Instead, each session may ask for new keys 1000 times a second, and follow 16384
-    /// keys. Default: 500. Range: 1 to 10000000. A change applies without a restart.
+    /// How many requests for messages, values and objects a daemon accepts per second, from all sessions together. A
+    /// sidecar keeps a copy of the values that its pod reads, and neither fetching a key for that copy nor reading from
+    /// it counts. Default: 500. Range: 1 to 10000000. A change applies without a restart.
     #[schemars(range(min = bounds::RATE.min, max = bounds::RATE.max))]
     pub requests_per_second: u32,
-    /// Requests of one session, of a peer or client, that a daemon has not answered yet. The same requests count as for
-    /// `inflight`. A sidecar publishes in one session, and uses further ones for up to 16 requests for values and 16
-    /// for objects at a time. At most `inflight`. Default: 32 with profile Micronode, 128 with Macronode. Range: 1 to
-    /// 1000000. A change applies without a restart.
+    /// The same limit as `inflight`, but for one session of a peer or client. It must not exceed `inflight`. Default:
+    /// 32 with profile Micronode, 128 with Macronode. Range: 1 to 1000000. A change applies without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = bounds::INFLIGHT.min, max = bounds::INFLIGHT.max))]
     pub per_peer_inflight: Option<u32>,
-    /// Requests of one session, of a peer or client, that a daemon accepts per second. A sidecar publishes in one
-    /// session, but uses several for values and objects. To limit all sessions of an application together, set its
-    /// requestsPerSecond in sidecar.applications. At most `requestsPerSecond`. Default: 200 with profile Micronode, 500
-    /// with Macronode. Range: 1 to 10000000. A change applies without a restart.
+    /// The same limit as `requestsPerSecond`, but for one session of a peer or client. It must not exceed
+    /// `requestsPerSecond`. A sidecar publishes in one session, but uses several for values and objects. So to limit an
+    /// application as a whole, set its requestsPerSecond in sidecar.applications. Default: 200 with profile Micronode,
+    /// 500 with Macronode. Range: 1 to 10000000. A change applies without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = bounds::RATE.min, max = bounds::RATE.max))]
     pub per_peer_requests_per_second: Option<u32>,

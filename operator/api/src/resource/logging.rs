@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Logging {
-    /// The least severe level that is logged: error, warn, info, debug or trace. With debug, every session
-    /// logs why it ended. Default: info. A change applies without a restart.
+    /// The least severe level that is logged. With debug, every session logs why it ended. Default: info. A change
+    /// applies without a restart.
     pub level: LogLevel,
     /// JSON: one object per line. Text: for people. Default: JSON. A change restarts the pods.
     pub format: LogFormat,

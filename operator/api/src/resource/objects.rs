@@ -11,9 +11,9 @@ use super::size::{Size, from_one_mebibyte};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Cache {
-    /// How much of limits.memory each daemon may use for objects (stored blobs): at most three quarters. Above half,
-    /// the daemon keeps fewer messages. The default is a quarter. If you lower limits.memory so far that messages need
-    /// the rest, the default falls to an eighth. Range: 1Mi to 999Gi. A change applies without a restart.
+    /// How much of limits.memory each daemon may use for objects (stored blobs). The default is a quarter, or less if
+    /// you have lowered limits.memory. You may set up to three quarters, but more than half shortens the history of
+    /// messages. Range: 1Mi to 999Gi. A change applies without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "from_one_mebibyte")]
     pub memory: Option<Size>,
@@ -23,8 +23,8 @@ pub struct Cache {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "within::<{ bounds::CACHE_TTL_MS.min }, { bounds::CACHE_TTL_MS.max }>")]
     pub ttl: Option<Duration>,
-    /// The maximum size of one object. By default, an object may be as large as the daemons have capacity for. It can
-    /// never exceed 256Gi. Range: 1Mi to 999Gi. A change applies without a restart.
+    /// The maximum size of one object. By default, an object may be as large as the daemons have capacity for. Range:
+    /// 1Mi to 999Gi, but a setting above 256Gi acts as 256Gi. A change applies without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "from_one_mebibyte")]
     pub max_object_size: Option<Size>,

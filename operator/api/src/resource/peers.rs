@@ -15,11 +15,11 @@ pub struct Peers {
     /// The transport with which the replicas dial each other: TCP, or QUIC if transports.quic.enabled is
     /// true. Default: TCP. A change applies to new sessions, without a restart.
     pub transport: PeerTransport,
-    /// Daemons outside this OverlayNode that are peers of every replica. They are full members, and must always run.
-    /// For an application elsewhere, use auth.clients instead. Static peers need certificates with this
-    /// OverlayNode's identity from the same CA, tokens from the same token root, and this mesh's replicas in
-    /// their own configuration. A daemon has at most 64 peers, counting the other replicas. A change
-    /// applies without a restart.
+    /// Daemons that you run yourself as members of this mesh, for example on a machine outside Kubernetes. Each becomes
+    /// a peer of every replica, and must always run. It needs this mesh's credentials and a list of the replicas, as
+    /// the manual's page "Daemons without Kubernetes" shows. If a program elsewhere only needs to use the mesh, list it
+    /// in auth.clients instead. A daemon has at most 64 peers, counting the other replicas. A change applies without a
+    /// restart.
     #[serde(rename = "static", skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "static_peers_schema")]
     pub static_peers: Vec<StaticPeer>,

@@ -26,8 +26,8 @@ pub struct Image {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "image_digest")]
     pub digest: Option<String>,
-    /// When the kubelet pulls the image: Always, IfNotPresent or Never. Default: the operator's setting, or
-    /// else the kubelet's own rule. A change restarts the pods.
+    /// When the kubelet pulls the image. Default: the operator's setting, or else the kubelet's own rule. A change
+    /// restarts the pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pull_policy: Option<PullPolicy>,
 }

@@ -35,8 +35,8 @@ pub struct Rollout {
     /// The version of the ConfigMap with which the pods of a new pod template start, as after a release or `kubectl
     /// rollout restart`. With Latest, they start with what the ConfigMap holds now, as with a plain volume, so a
     /// release may change the image and the configuration together. With Stable, every new pod starts with the last
-    /// version that was rolled out successfully. A new rollout must set this field. A stored one that lacks it keeps
-    /// Stable.
+    /// version that was rolled out successfully. This field is required. An older OverlayNode that lacks it behaves as
+    /// with Stable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_templates: Option<NewTemplates>,
     /// How many canaries each step of a rollout has. Canaries are the running pods that test a new version of the

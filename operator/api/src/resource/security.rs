@@ -14,12 +14,12 @@ pub struct Tls {
     /// PreferHybrid: also X25519, for clients that cannot do better. Classical: only X25519. Default:
     /// RequireHybrid. A change applies to new sessions, without a restart.
     pub key_exchange: KeyExchange,
-    /// Where the daemons' certificates come from. PodCertificate: each pod has its own key, which never
-    /// leaves the pod; this needs Kubernetes 1.37 or newer on all nodes, and an API server that serves
-    /// PodCertificateRequests. SelfManaged: the pods share one key and certificate, in the Secret NAME-tls.
-    /// Auto: PodCertificate if the cluster supports it, otherwise SelfManaged; status.tls.source shows the
-    /// choice, which stays until the pods are replaced for another reason. Default: Auto. `overlay-operator
-    /// local` supports only Auto and SelfManaged. A change restarts the pods.
+    /// Where the daemons' certificates come from. With PodCertificate, each pod has its own key, which never leaves the
+    /// pod. That needs Kubernetes 1.37 or newer on all nodes, and an API server that serves PodCertificateRequests.
+    /// With SelfManaged, the pods share one key and certificate in a Secret, such as mesh-tls for the OverlayNode mesh.
+    /// Auto chooses PodCertificate if the cluster supports it, and otherwise SelfManaged. status.tls.source shows that
+    /// choice, which stays until the pods are replaced for another reason. Default: Auto. `overlay-operator local`
+    /// supports only Auto and SelfManaged. A change restarts the pods.
     pub source: CertificateSource,
 }
 
@@ -57,8 +57,9 @@ pub struct Auth {
     #[schemars(schema_with = "tenants")]
     pub tenants: Vec<TenantId>,
     /// Clients that get no sidecar from the operator, such as those outside the cluster. At most 64. Each has its
-    /// credentials in the Secret NAME-client-CLIENT. Whoever is not listed is rejected, and a removed client loses
-    /// its session within seconds. `overlay-operator local` ignores them. A change applies without a restart.
+    /// credentials in a Secret: for the OverlayNode mesh and the client billing, that is mesh-client-billing. Whoever
+    /// is not listed is rejected, and a removed client loses its session within seconds. `overlay-operator local`
+    /// ignores them. A change applies without a restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "clients")]
     pub clients: Vec<Client>,

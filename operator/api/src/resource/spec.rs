@@ -132,24 +132,24 @@ pub struct OverlayNodeSpec {
     /// where it can. Must be true with profile Micronode. Default: true. A change restarts the pods.
     #[serde(default = "default_amnesia")]
     pub amnesia: bool,
-    /// Number of daemons. Each is a peer of `gossip.fanout` others. A mesh of 2 accepts no messages while one is unreachable.
-    /// Default: 3. Range: 0 to 1000. More than 100 need a `gossip.fanout` of 4 to 16,
-    /// and no `peers.static`. Scaling does not restart the pods that stay. Scaling down waits until these
-    /// have the objects of the others, except to 0.
+    /// The number of daemons. A mesh of 2 accepts no messages while one of them is unreachable. Scaling does not
+    /// restart the pods that stay. Before the operator removes a daemon, it waits until the remaining daemons have that
+    /// daemon's objects. Scaling to 0 loses all data. A mesh of more than 100 needs a `gossip.fanout` of 4 to 16, and
+    /// can't have `peers.static`. Default: 3. Range: 0 to 1000.
     #[serde(default = "default_replicas")]
     #[schemars(range(min = 0, max = overlay_protocol::topology::MAX_MEMBERS))]
     pub replicas: i32,
-    /// If true, the operator leaves the pods, their configuration and the Services as they are: it applies no change of
-    /// the spec to them, and reverts no edit. It still updates the status and renews certificates and tokens, so changed
-    /// permissions of clients and applications apply. But a removed one keeps its access until its credentials expire,
-    /// which takes up to a day, or up to a year with `lifetime`. The operator restarts pods only if their CA is dropped
-    /// early.
+    /// Set this to true while you repair a mesh by hand. The operator then leaves the pods, their configuration and the
+    /// Services alone: it neither applies changes of the spec to them, nor reverts your edits. It still updates the
+    /// status, and renews certificates and tokens, so changed permissions do apply. A client or application that you
+    /// remove during the pause keeps its access until its credentials expire. That takes up to a day, or up to the
+    /// client's `lifetime`. The operator restarts the pods of a paused mesh only if you replace a leaked CA.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
-    /// If true, the operator skips its safety checks before it stops a daemon, so restarts and scaling go on even if
-    /// the other daemons may not stay connected without that daemon, or if it has the only copy of an object or of
-    /// values. Evictions don't wait for these checks either. Publishing may then pause, and objects and values may be
-    /// lost. Set it while the status says WaitingForMesh or DaemonTooOld, and remove it afterwards.
+    /// Before a daemon is stopped for a restart, a scale-down or an eviction, the operator checks that the mesh stays
+    /// connected and keeps its data. If this field is true, it skips those checks, so publishing may pause, and objects
+    /// and values may be lost. Set it only if the mesh is stuck with the status WaitingForMesh or DaemonTooOld, and you
+    /// accept that loss. Remove it afterwards.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stop_regardless: bool,
     /// The daemon's image. What is left out comes from the operator's own setting (the chart's value
@@ -186,8 +186,8 @@ pub struct OverlayNodeSpec {
     /// How the daemons connect to each other, and to daemons outside this OverlayNode.
     #[serde(default)]
     pub peers: Peers,
-    /// Limits of each daemon. A request is a frame that expects an answer, such as a publish; over a limit
-    /// it is rejected with 429 and a time to retry. Changes apply without a restart.
+    /// Limits of each daemon. A request that exceeds a limit, such as one publish too many, is rejected with 429 and a
+    /// time to retry. Changes apply without a restart.
     #[serde(default)]
     #[x_kube(
         validation = Rule::new("!has(self.perPeerInflight) || self.perPeerInflight <= self.inflight")

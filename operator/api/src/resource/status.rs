@@ -36,11 +36,11 @@ pub struct OverlayNodeStatus {
     pub ready_replicas: i32,
     /// Number of daemon pods that have the current image, ports and other pod settings.
     pub updated_replicas: i32,
-    /// Number of daemons that have all been ready at one time. A missing one among these can make the mesh Degraded
-    /// after 90 seconds, and one that starts for the first time only after ten minutes.
+    /// The number of replicas when all of them were last ready at once. The operator uses it to tell a lost daemon from
+    /// one that is still starting after a scale-up. A new daemon gets ten minutes before it makes the mesh Degraded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub established_replicas: Option<i32>,
-    /// The loss of daemons because of which the condition Degraded is true.
+    /// Names the pods whose absence makes the condition Degraded true.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loss: Option<DaemonLoss>,
     /// Whether the mesh would survive the loss of a zone. It is absent if the mesh is scaled to zero.
@@ -70,14 +70,16 @@ pub struct OverlayNodeStatus {
     /// image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Upgrade>,
-    /// Warnings about things that do not stop the mesh, but are probably mistakes.
+    /// Warnings about things that do not stop the mesh, but are probably mistakes. These texts are for people. Scripts
+    /// find the same warnings in findings and warningDetails.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The kind, problem and remedy of each warning that is not among the findings.
+    /// The warnings of status.warnings in a form for scripts, apart from those that status.findings already lists. Most
+    /// are about your settings.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warning_details: Vec<Warning>,
-    /// The lasting troubles of the mesh's links, zones, values and ConfigMaps. Each also appears as a message, in a
-    /// warning or a condition.
+    /// Problems that the operator has observed in the running mesh, such as a partition or a full key-value store, in a
+    /// form for scripts. People can read the same texts in status.warnings and in the conditions.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<Finding>,
     /// The settings in use, including defaults that depend on the profile or the cluster.
@@ -218,7 +220,7 @@ pub struct EffectiveLimits {
     pub max_sessions: i64,
     /// TLS handshakes that a daemon performs at once.
     pub max_handshakes_in_flight: i64,
-    /// Memory in bytes for sessions, queues, uploads and cached messages together.
+    /// The memory budget in bytes, as in spec.limits.memory.
     #[serde(default)]
     pub memory_bytes: i64,
     /// Requests of all sessions that a daemon has not answered yet.

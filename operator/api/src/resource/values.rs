@@ -27,11 +27,12 @@ pub struct Values {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = bounds::VALUE_KEYS.min, max = bounds::VALUE_KEYS.max))]
     pub max_keys: Option<u32>,
-    /// The maximum lifetime of a value in the key-value store. A value also gets this lifetime if its writer gives
-    /// none. With amnesia (daemons keep everything in memory), it is at most 720h, which is also the default. Without
-    /// amnesia, there is no limit by default. Unless this field is set, a key without a source whose value ends in this
-    /// way is unknown instead of absent, and the condition ValuesReady warns seven days before. Range: 10s to 87600h. A
-    /// change of the lifetime applies to later writes, without a restart.
+    /// The maximum lifetime of a value, which a value also gets if its writer sets no ttl. With amnesia (daemons keep
+    /// everything in memory), the default and the maximum are 720h. Without amnesia, there is no limit by default. Set
+    /// this field, even to 720h, if it is fine for your values to expire: readers then get 404 for an expired key. If
+    /// you leave it unset, the mesh treats an expiry after the default 720h as an accident. The condition ValuesReady
+    /// warns seven days before, and readers get 503 afterwards. That does not apply to keys with a source. Range: 10s
+    /// to 87600h. A change of the lifetime applies to later writes, without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "within::<{ bounds::VALUE_LIFETIME_MS.min }, { bounds::VALUE_LIFETIME_MS.max }>")]
     pub max_lifetime: Option<Duration>,
@@ -42,7 +43,8 @@ pub struct Values {
     pub tombstone_lifetime: Option<Duration>,
     /// Prefixes of keys, such as revoked/*, that have a source: a program of yours that has the data outside the mesh,
     /// and writes it again after data loss. Until the source has filled a prefix and marked it as complete, the mesh
-    /// reports a missing key under it as unknown instead of absent. At most 64. A change applies without a restart.
+    /// can't tell whether a missing key exists, so readers get 503 for it instead of 404. At most 64. A change applies
+    /// without a restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "sources")]
     pub sources: Vec<TopicFilter>,

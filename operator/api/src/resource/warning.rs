@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 /// A warning, in its parts.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Warning {
-    /// DoubtfulSpec, LowMemoryLimit, Evictions, RemovalHeld, NewCopyNeeded, InvalidFiles or ExportFailed, which are
-    /// about a mesh. MissedChanges, WeakSafeguards or PodConflict, which are about a key.
+    /// A fixed name for the warning, which a script can match. About the mesh: DoubtfulSpec, LowMemoryLimit, Evictions,
+    /// RemovalHeld, NewCopyNeeded, InvalidFiles or ExportFailed. About a key that pods get as files: MissedChanges,
+    /// WeakSafeguards or PodConflict. The members problem and remedy explain each case.
     #[schemars(with = "String")]
     pub kind: WarningKind,
     /// What is wrong.

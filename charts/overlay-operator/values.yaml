@@ -8,15 +8,15 @@ replicas: 2
 namespaces: []
 
 # The operator's image. Without tag and digest, the tag is the chart's appVersion. A tag may end with
-# `@sha256:…`, as Renovate pins it. A digest overrides the tag.
+# `@sha256:…`. A digest overrides the tag.
 image:
   repository: registry.invalid/rustyonions/overlay-operator
   tag: ""
   digest: ""
   pullPolicy: IfNotPresent
 
-# The daemons' image, for OverlayNodes that do not set spec.image. A change restarts the pods of these
-# OverlayNodes, one at a time.
+# The daemons' image, for OverlayNodes that do not set spec.image. A change restarts their daemons pod by pod, in
+# upgrades.maxConcurrent meshes at a time.
 daemonImage:
   repository: registry.invalid/rustyonions/overlay-daemon
   tag: ""
@@ -36,13 +36,13 @@ imagePullSecrets: []
 # different trust domains reject each other. See docs/keys.md#change-the-trust-domain in the chart.
 trustDomain: overlay.local
 
-# Time in which a changed Secret reaches every pod; kubelets need up to two minutes. During a rotation, a new CA or token
-# root is trusted for so long before it signs. Raise it if you copy Secrets out of the cluster.
+# How long a rotation of the keys waits for a new key to reach every pod, before that key begins to sign. Kubelets need up
+# to two minutes. Raise it if you copy Secrets out of the cluster.
 trustPropagation: 5m
 
 crd:
   # Install the CustomResourceDefinition of OverlayNode. `helm uninstall` keeps it, so that no OverlayNode
-  # is deleted. Set it to false if you install it yourself with `kubectl apply -f crds/`.
+  # is deleted. Set it to false if you install it yourself with `kubectl apply -f crds/` in the repository.
   install: true
 
 injection:
@@ -53,7 +53,8 @@ injection:
   # Where the cluster adds sidecars, refuse pods that have the label but get none, because their OverlayNode is missing
   # or hasn't started yet. Their controllers try again. With false, such pods run without a sidecar for good.
   required: true
-  # The namespaces whose meshes give sidecars to applications in other namespaces. Default: those in `namespaces`.
+  # Needed if pods use a mesh in another namespace: for a pod in shop and a mesh in infra, list infra. Default: those in
+  # `namespaces`. If both lists are empty, the cluster adds sidecars only for a mesh in the pod's own namespace.
   meshNamespaces: []
 
 serviceAccount:
@@ -76,7 +77,8 @@ rbac:
 networkPolicy:
   # Let only Prometheus connect to the operator. For the daemons, set spec.networkPolicy of their OverlayNode.
   enabled: false
-  # Where Prometheus runs, as in `from` of a NetworkPolicy. If the list is empty, nobody can connect.
+  # Where Prometheus runs, as in `from` of a NetworkPolicy. Default: the pods labelled app.kubernetes.io/name: prometheus in
+  # the namespace monitoring. If the list is empty, nobody can connect.
   monitoring:
     - namespaceSelector: { matchLabels: { kubernetes.io/metadata.name: monitoring } }
       podSelector: { matchLabels: { app.kubernetes.io/name: prometheus } }
@@ -101,11 +103,11 @@ monitoring:
   enabled: false
   # Labels by which your Prometheus selects monitors and rules, such as `release: kube-prometheus-stack`.
   labels: {}
-  # Where Prometheus looks for daemons and sidecars. Default: those in `namespaces`, and everywhere for daemons that no
-  # operator manages.
+  # Where Prometheus looks for daemons and sidecars. By default, it looks for daemons in all namespaces, and for sidecars in
+  # those that the operator manages.
   namespaces: []
-  # Give each of these namespaces its own monitors and alerts, for a Prometheus that confines them to their namespace:
-  # true, false, or auto, which does so on OpenShift.
+  # Create monitors and alerts in each of monitoring.namespaces: true, false, or auto, which means true on OpenShift. See
+  # docs/monitoring.md#monitors-in-each-namespace in the chart.
   perNamespace: auto
   # Scrape interval, such as 30s. Default: that of your Prometheus.
   interval: ""
@@ -136,8 +138,8 @@ resources:
 nameOverride: ""
 fullnameOverride: ""
 
-# Settings of the operator's pods. The labels name, instance, component and part-of of app.kubernetes.io keep the
-# chart's values, since the pods are found by them.
+# Settings of the operator's pods. podLabels can't override `app.kubernetes.io/name`, `/instance`, `/component` or
+# `/part-of`, since the pods are found by those labels.
 podAnnotations: {}
 podLabels: {}
 priorityClassName: ""

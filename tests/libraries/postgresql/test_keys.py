@@ -41,7 +41,7 @@ def test_expressions(world, sidecar, name):
 
 def test_the_join_of_the_guide(world, sidecar, name):
     guide = (EXAMPLE.parents[2] / "overlay-daemon/docs/postgresql.md").read_text()
-    _, _, join, notify = re.findall(
+    _, _, join, _, notify = re.findall(
         r"^```sql\n(.*?)^```", guide.replace("'users'", "'TOPIC'"), re.DOTALL | re.MULTILINE
     )
     tables = "CREATE TABLE accounts (id int); CREATE TABLE addresses (account_id int); CREATE TABLE plans (price int);"

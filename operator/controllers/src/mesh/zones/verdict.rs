@@ -72,7 +72,7 @@ pub(super) enum Doubt {
     NoAnswer,
     #[error("the daemons are partitioned")]
     Partitioned,
-    #[error("the rule for zones is not on yet")]
+    #[error("cross-zone copies are not on yet")]
     AwaitsRule,
 }
 

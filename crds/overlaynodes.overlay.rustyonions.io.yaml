@@ -463,11 +463,7 @@ spec:
                 description: Which messages the mesh carries, and which clients may connect to it.
                 properties:
                   clients:
-                    description: >-
-                      Clients that get no sidecar from the operator, such as those outside the
-                      cluster. At most 64. Each has its credentials in the Secret NAME-client-CLIENT. Whoever
-                      is not listed is rejected, and a removed client loses its session within
-                      seconds. `overlay-operator local` ignores them. A change applies without a restart.
+                    description: "Clients that get no sidecar from the operator, such as those outside the cluster. At most 64. Each has its credentials in a Secret: for the OverlayNode mesh and the client billing, that is mesh-client-billing. Whoever is not listed is rejected, and a removed client loses its session within seconds. `overlay-operator local` ignores them. A change applies without a restart."
                     items:
                       description: A client in another pod, or outside the cluster.
                       properties:
@@ -496,8 +492,8 @@ spec:
                           description: >-
                             The permissions for objects, which are blobs that are stored in the mesh under
                             their hash. With get, the holder may read any object whose name it knows. With
-                            put, it may store objects, and remove those that no value uses. At most 2. A change
-                            issues new tokens, which reach running pods without a restart.
+                            put, it may store objects, and remove those that no value uses. A change issues new
+                            tokens, which reach running pods without a restart.
                           items:
                             description: Something to do with objects.
                             enum:
@@ -633,7 +629,7 @@ spec:
                   their hash. Changes apply without a restart.
                 properties:
                   maxObjectSize:
-                    description: "The maximum size of one object. By default, an object may be as large as the daemons have capacity for. It can never exceed 256Gi. Range: 1Mi to 999Gi. A change applies without a restart."
+                    description: "The maximum size of one object. By default, an object may be as large as the daemons have capacity for. Range: 1Mi to 999Gi, but a setting above 256Gi acts as 256Gi. A change applies without a restart."
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
@@ -642,7 +638,7 @@ spec:
                         isQuantity(self) && quantity(self).compareTo(quantity('1Mi')) >= 0 &&
                         quantity(self).compareTo(quantity('999Gi')) <= 0
                   memory:
-                    description: "How much of limits.memory each daemon may use for objects (stored blobs): at most three quarters. Above half, the daemon keeps fewer messages. The default is a quarter. If you lower limits.memory so far that messages need the rest, the default falls to an eighth. Range: 1Mi to 999Gi. A change applies without a restart."
+                    description: "How much of limits.memory each daemon may use for objects (stored blobs). The default is a quarter, or less if you have lowered limits.memory. You may set up to three quarters, but more than half shortens the history of messages. Range: 1Mi to 999Gi. A change applies without a restart."
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
@@ -704,7 +700,7 @@ spec:
                 description: How messages spread between daemons. Changes apply without a restart.
                 properties:
                   burstFrames:
-                    description: "Frames that a daemon sends to one peer per second: messages, 64 KiB chunks of larger messages, and batches of values. It is also the largest burst. Objects and large values don't count, and are bound by cache.rate. Default: 2048 with profile Micronode, 8192 with Macronode. Range: 1 to 65536. A change applies without a restart."
+                    description: "How many frames a daemon may send to one peer per second, and also in one burst. A frame is a small message, a 64 KiB chunk of a larger message, or a batch of values. Objects and large values don't count, since cache.rate limits them. Default: 2048 with profile Micronode, 8192 with Macronode. Range: 1 to 65536. A change applies without a restart."
                     format: int32
                     maximum: 65536
                     minimum: 1
@@ -713,18 +709,19 @@ spec:
                     default:
                       window: 2m
                     description: >-
-                      How long and how many message ids a daemon remembers, to recognise duplicates.
-                      Changes apply without a restart.
+                      The size of the history. A daemon remembers recent messages and their ids, to
+                      recognise duplicates and to serve peers and subscribers that have missed a
+                      message. Changes apply without a restart.
                     properties:
                       entries:
-                        description: "Message ids that a daemon remembers, at most. Each takes 128 bytes, and a daemon remembers fewer if limits.memory is too small for them. Default: 65536 with profile Micronode, 1048576 with Macronode. Range: 64 to 4194304. A change applies without a restart."
+                        description: "The most message ids that a daemon remembers. Each takes 128 bytes, and a daemon remembers fewer if limits.memory is too small for them. Default: 65536 with profile Micronode, 1048576 with Macronode. Range: 64 to 4194304. A change applies without a restart."
                         format: int32
                         maximum: 4194304
                         minimum: 64
                         type: integer
                       window:
                         default: 2m
-                        description: "How long a daemon keeps a message, for peers and subscribers that lack it. Default: 2m. Range: 1s to 1h. A change applies without a restart."
+                        description: "How long a daemon keeps a message in its history. Default: 2m. Range: 1s to 1h. A change applies without a restart."
                         maxLength: 24
                         type: string
                         x-kubernetes-validations:
@@ -735,7 +732,7 @@ spec:
                     type: object
                   fanout:
                     default: 6
-                    description: "Peers of each daemon, besides those in `peers.static`. An OverlayNode with more replicas is planned so that few failures can't cut it into pieces. Odd numbers count as the even one below, and 1 as 2. Default: 6. Range: 1 to 64, or 4 to 16 with more than 100 replicas. A change applies without a restart."
+                    description: "The number of peers of each daemon, besides those in `peers.static`. In a small mesh, each daemon is a peer of all others. In a larger one, the operator chooses the peers so that the mesh stays connected when a few daemons fail. An odd number is rounded down to an even one, but 1 counts as 2. Default: 6. Range: 1 to 64, or 4 to 16 with more than 100 replicas. A change applies without a restart."
                     format: int32
                     maximum: 64
                     minimum: 1
@@ -767,7 +764,7 @@ spec:
                     - message: "must be sha256: and 64 hexadecimal digits in lower case"
                       rule: self.matches('^sha256:[0-9a-f]{64}$')
                   pullPolicy:
-                    description: "When the kubelet pulls the image: Always, IfNotPresent or Never. Default: the operator's setting, or else the kubelet's own rule. A change restarts the pods."
+                    description: "When the kubelet pulls the image. Default: the operator's setting, or else the kubelet's own rule. A change restarts the pods."
                     enum:
                     - Always
                     - IfNotPresent
@@ -822,9 +819,8 @@ spec:
                     read: 5s
                     write: 5s
                 description: >-
-                  Limits of each daemon. A request is a frame that expects an answer, such as a
-                  publish; over a limit it is rejected with 429 and a time to retry. Changes apply
-                  without a restart.
+                  Limits of each daemon. A request that exceeds a limit, such as one publish too
+                  many, is rejected with 429 and a time to retry. Changes apply without a restart.
                 properties:
                   decompressionRatio:
                     default: 10
@@ -835,7 +831,7 @@ spec:
                     type: integer
                   inflight:
                     default: 512
-                    description: "Requests of all sessions that a daemon has not answered yet: messages, new subscriptions, and writes of values and objects. Reads, watches, followers' reports and long uploads don't count. They are bound by 256 streams in a session, and by 256 requests for objects in a daemon. Default: 512. Range: 1 to 1000000. A change applies without a restart."
+                    description: "How many requests may wait for a daemon's answer at once, from all sessions together. Publishing, subscribing, and writing values and objects count. Reads and watches don't. Default: 512. Range: 1 to 1000000. A change applies without a restart."
                     format: int32
                     maximum: 1000000
                     minimum: 1
@@ -860,7 +856,7 @@ spec:
                     minimum: 1
                     type: integer
                   memory:
-                    description: "Memory for sessions, queues, uploads, cached messages, values and objects together, such as 128Mi or 2Gi. As the part that values and objects leave fills, writes are rejected (see readiness). Up to half of that part caches messages for repair. Set resources.limits.memory higher, or the container is killed first. Default: 128Mi with profile Micronode, 1Gi with Macronode. Range: 8Mi to 999Gi. A change applies without a restart."
+                    description: "The memory budget of a daemon, such as 128Mi or 2Gi. Values and objects have their own shares of it, which are values.memory and cache.memory. The rest is for sessions, queues, uploads and the history of messages. When that rest is nearly full, the daemon rejects writes. Set the container's resources.limits.memory higher than the budget, or the kernel may kill the daemon first. Default: 128Mi with profile Micronode, 1Gi with Macronode. Range: 8Mi to 999Gi. A change applies without a restart."
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
@@ -869,20 +865,20 @@ spec:
                         isQuantity(self) && quantity(self).compareTo(quantity('8Mi')) >= 0 &&
                         quantity(self).compareTo(quantity('999Gi')) <= 0
                   perPeerInflight:
-                    description: "Requests of one session, of a peer or client, that a daemon has not answered yet. The same requests count as for `inflight`. A sidecar publishes in one session, and uses further ones for up to 16 requests for values and 16 for objects at a time. At most `inflight`. Default: 32 with profile Micronode, 128 with Macronode. Range: 1 to 1000000. A change applies without a restart."
+                    description: "The same limit as `inflight`, but for one session of a peer or client. It must not exceed `inflight`. Default: 32 with profile Micronode, 128 with Macronode. Range: 1 to 1000000. A change applies without a restart."
                     format: int32
                     maximum: 1000000
                     minimum: 1
                     type: integer
                   perPeerRequestsPerSecond:
-                    description: "Requests of one session, of a peer or client, that a daemon accepts per second. A sidecar publishes in one session, but uses several for values and objects. To limit all sessions of an application together, set its requestsPerSecond in sidecar.applications. At most `requestsPerSecond`. Default: 200 with profile Micronode, 500 with Macronode. Range: 1 to 10000000. A change applies without a restart."
+                    description: "The same limit as `requestsPerSecond`, but for one session of a peer or client. It must not exceed `requestsPerSecond`. A sidecar publishes in one session, but uses several for values and objects. So to limit an application as a whole, set its requestsPerSecond in sidecar.applications. Default: 200 with profile Micronode, 500 with Macronode. Range: 1 to 10000000. A change applies without a restart."
                     format: int32
                     maximum: 10000000
                     minimum: 1
                     type: integer
                   requestsPerSecond:
                     default: 500
-                    description: "Requests of all sessions that a daemon accepts per second, for messages, values and objects. A sidecar's first read of a key doesn't count. Instead, each session may ask for new keys 1000 times a second, and follow 16384 keys. Default: 500. Range: 1 to 10000000. A change applies without a restart."
+                    description: "How many requests for messages, values and objects a daemon accepts per second, from all sessions together. A sidecar keeps a copy of the values that its pod reads, and neither fetching a key for that copy nor reading from it counts. Default: 500. Range: 1 to 10000000. A change applies without a restart."
                     format: int32
                     maximum: 10000000
                     minimum: 1
@@ -963,7 +959,7 @@ spec:
                     type: string
                   level:
                     default: info
-                    description: "The least severe level that is logged: error, warn, info, debug or trace. With debug, every session logs why it ended. Default: info. A change applies without a restart."
+                    description: "The least severe level that is logged. With debug, every session logs why it ended. Default: info. A change applies without a restart."
                     enum:
                     - error
                     - warn
@@ -1058,7 +1054,7 @@ spec:
                 maxProperties: 32
                 type: object
               paused:
-                description: "If true, the operator leaves the pods, their configuration and the Services as they are: it applies no change of the spec to them, and reverts no edit. It still updates the status and renews certificates and tokens, so changed permissions of clients and applications apply. But a removed one keeps its access until its credentials expire, which takes up to a day, or up to a year with `lifetime`. The operator restarts pods only if their CA is dropped early."
+                description: "Set this to true while you repair a mesh by hand. The operator then leaves the pods, their configuration and the Services alone: it neither applies changes of the spec to them, nor reverts your edits. It still updates the status, and renews certificates and tokens, so changed permissions do apply. A client or application that you remove during the pause keeps its access until its credentials expire. That takes up to a day, or up to the client's `lifetime`. The operator restarts the pods of a paused mesh only if you replace a leaked CA."
                 type: boolean
               peers:
                 default:
@@ -1067,12 +1063,12 @@ spec:
                 properties:
                   static:
                     description: >-
-                      Daemons outside this OverlayNode that are peers of every replica. They are full
-                      members, and must always run. For an application elsewhere, use auth.clients
-                      instead. Static peers need certificates with this OverlayNode's identity from the
-                      same CA, tokens from the same token root, and this mesh's replicas in their own
-                      configuration. A daemon has at most 64 peers, counting the other replicas. A change
-                      applies without a restart.
+                      Daemons that you run yourself as members of this mesh, for example on a machine
+                      outside Kubernetes. Each becomes a peer of every replica, and must always run.
+                      It needs this mesh's credentials and a list of the replicas, as the manual's page
+                      "Daemons without Kubernetes" shows. If a program elsewhere only needs to use the
+                      mesh, list it in auth.clients instead. A daemon has at most 64 peers, counting
+                      the other replicas. A change applies without a restart.
                     items:
                       description: A peer outside the OverlayNode.
                       properties:
@@ -1104,7 +1100,7 @@ spec:
                           - message: must not be other, which metrics use for peers that are not configured
                             rule: self != 'other'
                         transport:
-                          description: The transport with which a daemon dials a peer.
+                          description: "The transport with which the replicas dial the peer: TCP, QUIC (needs tls.keyExchange RequireHybrid) or Tor (needs transports.tor.enabled). Default: TCP."
                           enum:
                           - TCP
                           - QUIC
@@ -4225,7 +4221,7 @@ spec:
                   rule: self.recoverAtPercent < self.shedAtPercent
               replicas:
                 default: 3
-                description: "Number of daemons. Each is a peer of `gossip.fanout` others. A mesh of 2 accepts no messages while one is unreachable. Default: 3. Range: 0 to 1000. More than 100 need a `gossip.fanout` of 4 to 16, and no `peers.static`. Scaling does not restart the pods that stay. Scaling down waits until these have the objects of the others, except to 0."
+                description: "The number of daemons. A mesh of 2 accepts no messages while one of them is unreachable. Scaling does not restart the pods that stay. Before the operator removes a daemon, it waits until the remaining daemons have that daemon's objects. Scaling to 0 loses all data. A mesh of more than 100 needs a `gossip.fanout` of 4 to 16, and can't have `peers.static`. Default: 3. Range: 0 to 1000."
                 format: int32
                 maximum: 1000
                 minimum: 0
@@ -4348,7 +4344,11 @@ spec:
                             description: A folder in the pods of an application that is kept equal to a key.
                             properties:
                               keepPrevious:
-                                description: "Whether the previous version of the files stays in the folder until the next change, for a program that reads slowly. A program that watches a single file then gets no event for a change. Default: true only for a version above 1Mi."
+                                description: >-
+                                  Whether the previous version of the files stays in the folder until the next
+                                  change, for a program that reads slowly. A program that watches a single file then
+                                  gets no event for a change. By default, a version is kept only if it is larger
+                                  than 1Mi.
                                 type: boolean
                               key:
                                 description: >-
@@ -4368,7 +4368,7 @@ spec:
                                     .overlay/
                                   rule: size(bytes(self)) <= 255 && !self.matches('^[.]overlay/|\\p{Cc}')
                               maxSize:
-                                description: "The maximum size of one version of the files. The pods refuse a larger version. With amnesia, each pod requests memory for three versions, and a version of more than about 1,000 files needs 8Ki more for each file. Default: 1Mi. Range: 1Ki to 999Gi."
+                                description: "The maximum size of one version of the files. The pods refuse a larger version. With amnesia, the files are in memory, and each pod requests enough for three versions of this size. If there are more than about 1,000 files, set this field to their total size plus 8Ki for each file. Default: 1Mi. Range: 1Ki to 999Gi."
                                 maxLength: 32
                                 type: string
                                 x-kubernetes-validations:
@@ -4439,7 +4439,7 @@ spec:
                                     description: "Whether the program gets the signal even if it shows no handler for it, as with a program that uses sigwait. A process with the program's name that does not expect the signal is then terminated by it. Default: false."
                                     type: boolean
                                   name:
-                                    description: HUP, USR1 or USR2.
+                                    description: The signal to send.
                                     enum:
                                     - HUP
                                     - USR1
@@ -4592,10 +4592,7 @@ spec:
                               type: object
                           type: object
                         namespace:
-                          description: >-
-                            The namespace of the pods, if it is not that of the OverlayNode. Their label
-                            then has the value NAME.NAMESPACE of the OverlayNode, and the application's name is
-                            NAMESPACE/SERVICEACCOUNT.
+                          description: "The namespace of the pods, if it is not that of the OverlayNode. The pods' label must then name the OverlayNode's namespace too: for the OverlayNode mesh in the namespace infra, its value is mesh.infra. The application's name includes its own namespace, such as shop/web for the ServiceAccount web in shop."
                           maxLength: 63
                           type: string
                           x-kubernetes-validations:
@@ -4605,8 +4602,8 @@ spec:
                           description: >-
                             The permissions for objects, which are blobs that are stored in the mesh under
                             their hash. With get, the holder may read any object whose name it knows. With
-                            put, it may store objects, and remove those that no value uses. At most 2. A change
-                            issues new tokens, which reach running pods without a restart.
+                            put, it may store objects, and remove those that no value uses. A change issues new
+                            tokens, which reach running pods without a restart.
                           items:
                             description: Something to do with objects.
                             enum:
@@ -4616,7 +4613,9 @@ spec:
                           maxItems: 2
                           type: array
                         octetStream:
-                          description: "How these pods get text that was published as application/octet-stream: Base64 or Text. Without it, sidecar.octetStream applies. A change applies to new pods, and does not restart others."
+                          description: >-
+                            Overrides sidecar.octetStream for this application's pods. A change applies to
+                            new pods, and does not restart others.
                           enum:
                           - Base64
                           - Text
@@ -4646,7 +4645,7 @@ spec:
                         serviceAccount:
                           description: >-
                             The ServiceAccount of the pods. It is the application's name in messages and
-                            metrics. At most 63 characters. It must not contain `-sidecar.`.
+                            metrics. At most 63 characters.
                           maxLength: 63
                           type: string
                           x-kubernetes-validations:
@@ -4730,8 +4729,8 @@ spec:
                     description: >-
                       The permissions for objects, which are blobs that are stored in the mesh under
                       their hash. With get, the holder may read any object whose name it knows. With
-                      put, it may store objects, and remove those that no value uses. At most 2. A change
-                      issues new tokens, which reach running pods without a restart.
+                      put, it may store objects, and remove those that no value uses. A change issues new
+                      tokens, which reach running pods without a restart.
                     items:
                       description: Something to do with objects.
                       enum:
@@ -4741,7 +4740,7 @@ spec:
                     maxItems: 2
                     type: array
                   octetStream:
-                    description: "How subscribers get text that was published as application/octet-stream. Base64: in data_base64, like other bytes, which also applies without this field. Text: in data, as any payload that is valid UTF-8, and every message, even a CloudEvent, becomes the data of a new event. A change applies to new pods, and does not restart others."
+                    description: "Set this to Text if your publishers send text under a binary type, such as application/octet-stream. Subscribers get each message as a CloudEvent. With Base64, which applies without this field, a payload of a binary type is in the event's member data_base64. With Text, every payload that is valid UTF-8 is in the member data. Text has a side effect: a CloudEvent that you publish no longer arrives unchanged, but as the data of a new event. A change applies to new pods, and does not restart others."
                     enum:
                     - Base64
                     - Text
@@ -4770,7 +4769,12 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   resources:
-                    description: "Compute resources of the sidecar's container. Without them, it requests 10m of cpu and 32Mi of memory, or nothing in a BestEffort pod. If all other containers have a limit, it has one too: this one, or else 200m and 128Mi. In a Guaranteed pod it requests its limits, with less cpu if it serves only small files. In a pod with pod-level resources it shares these instead, and keeps within this memory limit by itself. Values outside a LimitRange are moved into it. A change applies to new pods, and does not restart others."
+                    description: >-
+                      Compute resources of the sidecar's container. By default, the operator chooses
+                      amounts that keep the pod in its QoS class and fit the namespace's LimitRange. In
+                      a Burstable pod, for example, the sidecar requests 10m of cpu and 32Mi of
+                      memory. The manual's page "Limits" has the other cases. A change applies to new pods,
+                      and does not restart others.
                     properties:
                       limits:
                         additionalProperties:
@@ -4878,12 +4882,11 @@ spec:
                     size(self.applications) > 0)
               stopRegardless:
                 description: >-
-                  If true, the operator skips its safety checks before it stops a daemon, so
-                  restarts and scaling go on even if the other daemons may not stay connected without
-                  that daemon, or if it has the only copy of an object or of values. Evictions don't
-                  wait for these checks either. Publishing may then pause, and objects and values
-                  may be lost. Set it while the status says WaitingForMesh or DaemonTooOld, and
-                  remove it afterwards.
+                  Before a daemon is stopped for a restart, a scale-down or an eviction, the
+                  operator checks that the mesh stays connected and keeps its data. If this field is
+                  true, it skips those checks, so publishing may pause, and objects and values may be
+                  lost. Set it only if the mesh is stuck with the status WaitingForMesh or
+                  DaemonTooOld, and you accept that loss. Remove it afterwards.
                 type: boolean
               storage:
                 description: "Disk capacity for objects, which are blobs that clients store in the mesh and fetch by their hash. Needs profile Macronode and amnesia: false. A change restarts the pods."
@@ -4927,7 +4930,7 @@ spec:
                     type: string
                   source:
                     default: Auto
-                    description: "Where the daemons' certificates come from. PodCertificate: each pod has its own key, which never leaves the pod; this needs Kubernetes 1.37 or newer on all nodes, and an API server that serves PodCertificateRequests. SelfManaged: the pods share one key and certificate, in the Secret NAME-tls. Auto: PodCertificate if the cluster supports it, otherwise SelfManaged; status.tls.source shows the choice, which stays until the pods are replaced for another reason. Default: Auto. `overlay-operator local` supports only Auto and SelfManaged. A change restarts the pods."
+                    description: "Where the daemons' certificates come from. With PodCertificate, each pod has its own key, which never leaves the pod. That needs Kubernetes 1.37 or newer on all nodes, and an API server that serves PodCertificateRequests. With SelfManaged, the pods share one key and certificate in a Secret, such as mesh-tls for the OverlayNode mesh. Auto chooses PodCertificate if the cluster supports it, and otherwise SelfManaged. status.tls.source shows that choice, which stays until the pods are replaced for another reason. Default: Auto. `overlay-operator local` supports only Auto and SelfManaged. A change restarts the pods."
                     enum:
                     - Auto
                     - PodCertificate
@@ -5208,8 +5211,8 @@ spec:
                                 as after a release or `kubectl rollout restart`. With Latest, they start with what
                                 the ConfigMap holds now, as with a plain volume, so a release may change the
                                 image and the configuration together. With Stable, every new pod starts with the
-                                last version that was rolled out successfully. A new rollout must set this field. A
-                                stored one that lacks it keeps Stable.
+                                last version that was rolled out successfully. This field is required. An older
+                                OverlayNode that lacks it behaves as with Stable.
                               enum:
                               - Stable
                               - Latest
@@ -5261,7 +5264,7 @@ spec:
                     minimum: 1
                     type: integer
                   maxLifetime:
-                    description: "The maximum lifetime of a value in the key-value store. A value also gets this lifetime if its writer gives none. With amnesia (daemons keep everything in memory), it is at most 720h, which is also the default. Without amnesia, there is no limit by default. Unless this field is set, a key without a source whose value ends in this way is unknown instead of absent, and the condition ValuesReady warns seven days before. Range: 10s to 87600h. A change of the lifetime applies to later writes, without a restart."
+                    description: "The maximum lifetime of a value, which a value also gets if its writer sets no ttl. With amnesia (daemons keep everything in memory), the default and the maximum are 720h. Without amnesia, there is no limit by default. Set this field, even to 720h, if it is fine for your values to expire: readers then get 404 for an expired key. If you leave it unset, the mesh treats an expiry after the default 720h as an accident. The condition ValuesReady warns seven days before, and readers get 503 afterwards. That does not apply to keys with a source. Range: 10s to 87600h. A change of the lifetime applies to later writes, without a restart."
                     maxLength: 24
                     type: string
                     x-kubernetes-validations:
@@ -5279,7 +5282,7 @@ spec:
                         isQuantity(self) && quantity(self).compareTo(quantity('1Mi')) >= 0 &&
                         quantity(self).compareTo(quantity('999Gi')) <= 0
                   sources:
-                    description: "Prefixes of keys, such as revoked/*, that have a source: a program of yours that has the data outside the mesh, and writes it again after data loss. Until the source has filled a prefix and marked it as complete, the mesh reports a missing key under it as unknown instead of absent. At most 64. A change applies without a restart."
+                    description: "Prefixes of keys, such as revoked/*, that have a source: a program of yours that has the data outside the mesh, and writes it again after data loss. Until the source has filled a prefix and marked it as complete, the mesh can't tell whether a missing key exists, so readers get 503 for it instead of 404. At most 64. A change applies without a restart."
                     items:
                       maxLength: 255
                       minLength: 1
@@ -5570,7 +5573,7 @@ spec:
                         type: integer
                       memoryBytes:
                         default: 0
-                        description: Memory in bytes for sessions, queues, uploads and cached messages together.
+                        description: The memory budget in bytes, as in spec.limits.memory.
                         format: int64
                         type: integer
                       perPeerInflight:
@@ -5619,9 +5622,9 @@ spec:
                 type: object
               establishedReplicas:
                 description: >-
-                  Number of daemons that have all been ready at one time. A missing one among
-                  these can make the mesh Degraded after 90 seconds, and one that starts for the first
-                  time only after ten minutes.
+                  The number of replicas when all of them were last ready at once. The operator
+                  uses it to tell a lost daemon from one that is still starting after a scale-up. A
+                  new daemon gets ten minutes before it makes the mesh Degraded.
                 format: int32
                 type: integer
               exportedSecrets:
@@ -5757,10 +5760,7 @@ spec:
                         description: A warning, in its parts.
                         properties:
                           kind:
-                            description: >-
-                              DoubtfulSpec, LowMemoryLimit, Evictions, RemovalHeld, NewCopyNeeded,
-                              InvalidFiles or ExportFailed, which are about a mesh. MissedChanges, WeakSafeguards or
-                              PodConflict, which are about a key.
+                            description: "A fixed name for the warning, which a script can match. About the mesh: DoubtfulSpec, LowMemoryLimit, Evictions, RemovalHeld, NewCopyNeeded, InvalidFiles or ExportFailed. About a key that pods get as files: MissedChanges, WeakSafeguards or PodConflict. The members problem and remedy explain each case."
                             type: string
                           problem:
                             description: What is wrong.
@@ -5791,18 +5791,14 @@ spec:
                 type: array
               findings:
                 description: >-
-                  The lasting troubles of the mesh's links, zones, values and ConfigMaps. Each
-                  also appears as a message, in a warning or a condition.
+                  Problems that the operator has observed in the running mesh, such as a
+                  partition or a full key-value store, in a form for scripts. People can read the same
+                  texts in status.warnings and in the conditions.
                 items:
                   description: A lasting trouble of a mesh.
                   properties:
                     kind:
-                      description: >-
-                        Partitioned, which the condition Degraded reports. LinksMissing,
-                        DaemonsLagging, GossipThrottled, ZoneWeakness, ZoneProtectionEnded or DoubtfulEntries, which
-                        are warnings. ValuesFull, WrongClock, SourceUnknown, ContentLost, ValuesLost or
-                        ValuesExpiring, which the condition ValuesReady reports. The time of ValuesLost is
-                        status.values.lostAt.
+                      description: "A fixed name for the problem, which a script can match. About connections: Partitioned, LinksMissing, DaemonsLagging or GossipThrottled. About zones: ZoneWeakness or ZoneProtectionEnded. About ConfigMaps: DoubtfulEntries. About values: ValuesFull, WrongClock, SourceUnknown, ContentLost, ValuesLost or ValuesExpiring. The members problem and remedy explain each case."
                       type: string
                     problem:
                       description: What is wrong.
@@ -5816,7 +5812,7 @@ spec:
                   type: object
                 type: array
               loss:
-                description: The loss of daemons because of which the condition Degraded is true.
+                description: Names the pods whose absence makes the condition Degraded true.
                 properties:
                   pods:
                     description: >-
@@ -6255,15 +6251,14 @@ spec:
                 - operator
                 type: object
               warningDetails:
-                description: The kind, problem and remedy of each warning that is not among the findings.
+                description: >-
+                  The warnings of status.warnings in a form for scripts, apart from those that
+                  status.findings already lists. Most are about your settings.
                 items:
                   description: A warning, in its parts.
                   properties:
                     kind:
-                      description: >-
-                        DoubtfulSpec, LowMemoryLimit, Evictions, RemovalHeld, NewCopyNeeded,
-                        InvalidFiles or ExportFailed, which are about a mesh. MissedChanges, WeakSafeguards or
-                        PodConflict, which are about a key.
+                      description: "A fixed name for the warning, which a script can match. About the mesh: DoubtfulSpec, LowMemoryLimit, Evictions, RemovalHeld, NewCopyNeeded, InvalidFiles or ExportFailed. About a key that pods get as files: MissedChanges, WeakSafeguards or PodConflict. The members problem and remedy explain each case."
                       type: string
                     problem:
                       description: What is wrong.
@@ -6277,7 +6272,10 @@ spec:
                   type: object
                 type: array
               warnings:
-                description: Warnings about things that do not stop the mesh, but are probably mistakes.
+                description: >-
+                  Warnings about things that do not stop the mesh, but are probably mistakes.
+                  These texts are for people. Scripts find the same warnings in findings and
+                  warningDetails.
                 items:
                   type: string
                 type: array

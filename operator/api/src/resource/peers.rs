@@ -27,15 +27,13 @@ pub struct Peers {
 
 /// The transport with which a daemon dials a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[allow(missing_docs, reason = "with comments on its variants, this type's comment would replace that of a field")]
 pub enum PeerTransport {
-    /// TLS over TCP.
     #[default]
     #[serde(rename = "TCP")]
     Tcp,
-    /// QUIC over UDP.
     #[serde(rename = "QUIC")]
     Quic,
-    /// TLS over TCP over Tor.
     Tor,
 }
 

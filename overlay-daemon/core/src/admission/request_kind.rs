@@ -1,7 +1,7 @@
 //! Every kind of request that a daemon serves, and its rules (I-5, I-6, I-9 and I-10 in `tests/REQUIREMENTS.md`).
 //!
 //! To add a kind, add a variant. [`RequestKind::rules`] then does not compile until it says whether the request is a
-//! write, which limits bind it, and under which route it is timed. `docs/limits.md` has the same table for users.
+//! write, which limits bind it, and under which route it is timed. `docs/limits.md` has what users need of them.
 //!
 //! Requests per second and in flight are limited at three levels: the session, the application and the daemon.
 //! `daemon/limits/admission.rs` applies the rules.

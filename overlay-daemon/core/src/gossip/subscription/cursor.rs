@@ -78,7 +78,7 @@ pub struct Cursor {
     topics: Vec<TopicFilter>,
     phase: Phase,
     began_at: Millis,
-    /// Since when the daemon has waited for the unknown origins in its counts. That may be before it began.
+    /// Since when the daemon has waited for the unknown origins that it names. That may be before it began.
     awaits_origins_since: Millis,
     /// While it is behind, the position in the log of the next entry to read.
     next: u64,
@@ -109,7 +109,7 @@ impl Cursor {
         let is_resumable = kind == SubscriptionKind::Resumable;
         let ledger = cx.ledgers.get_mut(&tenant)?;
         let Follow { topics, counts, since_ms, after, visited } = request;
-        // Only its origins matter. A higher count would skip messages.
+        // Only the origins in `visited` matter. A count above 0 would skip messages.
         let visited: Counts =
             visited.iter().flat_map(Counts::iter).map(|serial| Serial { number: 0, ..serial }).collect();
         let named = counts.as_ref().unwrap_or(&visited);
@@ -379,8 +379,8 @@ impl Cursor {
         }
     }
 
-    /// Reports a gap if the subscription's counts name origins that this daemon should have heard of by now. The mesh
-    /// has lost them, and with them their messages.
+    /// Reports a gap if the subscription names origins that this daemon should have heard of by now. The mesh has lost
+    /// them, and with them their messages.
     fn give_up_unknown_origins(&mut self, ledger: &Ledger, now: Millis) {
         let positions = ledger.positions();
         if positions.has_unknown(&self.selection.covered)

@@ -58,11 +58,6 @@ struct Stream {
     is_told_counts: bool,
 }
 
-/// Whether a daemon with this doubt has not joined its mesh, or is cut off from all of it.
-fn is_outside_mesh(cause: Cause) -> bool {
-    matches!(cause, Cause::Isolated | Cause::Starting)
-}
-
 /// Follows the messages of some topics, and hands out each once and in its publisher's order.
 ///
 /// In each session:
@@ -351,7 +346,7 @@ impl SubscriptionState {
     /// Whether another daemon may serve the subscription better than the one in this session.
     #[must_use]
     pub fn wants_another_daemon(&self) -> bool {
-        let is_cut_off = self.doubt().is_some_and(|doubt| is_outside_mesh(doubt.cause));
+        let is_cut_off = self.doubt().is_some_and(|doubt| matches!(doubt.cause, Cause::Isolated | Cause::Starting));
         self.stream.as_ref().is_some_and(|stream| stream.is_silent || is_cut_off)
     }
 
@@ -397,6 +392,7 @@ impl SubscriptionState {
         match progress.reached {
             Reached::Unchanged => {}
             Reached::Uncounted => {
+                self.note_visit();
                 self.position.counts = None;
                 self.position.is_exact = false;
             }
@@ -411,9 +407,6 @@ impl SubscriptionState {
                 self.position.counts = Some(counts);
                 self.position.is_exact = is_exact && self.inexact_session_ended_at.is_none();
             }
-        }
-        if !progress.doubt.is_some_and(|(cause, _)| is_outside_mesh(cause)) {
-            self.note_visit();
         }
         let Some(stream) = &mut self.stream else { return };
         stream.is_told_counts |= has_counts;
@@ -430,10 +423,10 @@ impl SubscriptionState {
     }
 
     /// Counts always name a daemon, so that a mesh which has lost that daemon reports a gap. Until there are counts, the
-    /// list of visited daemons does that.
+    /// list of visited daemons does that. A daemon counts once it has finished its start, and begun the subscription.
     fn note_visit(&mut self) {
         let Some(origin) = self.stream.as_ref().and_then(|stream| stream.daemon) else { return };
-        if self.position.counts.is_none() && self.visited.len() < self.max_origins {
+        if self.visited.len() < self.max_origins {
             self.visited.raise(Serial { origin, number: 0 });
         }
     }

@@ -313,11 +313,16 @@ fn a_late_answer_to_the_request_makes_no_subscription_current() {
 }
 
 #[test]
-fn a_subscription_without_counts_names_the_daemons_of_a_mesh_that_have_served_it() {
+fn a_subscription_without_counts_names_the_daemons_that_have_served_it() {
     let mut subscription = new(Start::Now);
-    let causes = [Cause::Starting, Cause::Partition, Cause::Isolated, Cause::Behind];
-    for (daemon, cause) in (1..).zip(causes) {
-        connect(&mut subscription, Some(Incarnation(daemon)), &progress(Some(cause), Reached::Unchanged), 0);
+    let answers = [
+        progress(Some(Cause::Starting), Reached::Unchanged),
+        progress(Some(Cause::Partition), Reached::Uncounted),
+        progress(Some(Cause::Isolated), Reached::Unchanged),
+        progress(Some(Cause::Isolated), Reached::Uncounted),
+    ];
+    for (daemon, answer) in (1..).zip(&answers) {
+        connect(&mut subscription, Some(Incarnation(daemon)), answer, 0);
     }
     // A daemon of 0.12 would reject the member.
     let request = subscription.request(DAEMON, MIN_DAEMON_VERSION, at(0));

@@ -53,8 +53,8 @@ injection:
   # Where the cluster adds sidecars, refuse pods that have the label but get none, because their OverlayNode is missing
   # or hasn't started yet. Their controllers try again. With false, such pods run without a sidecar for good.
   required: true
-  # Needed if pods use a mesh in another namespace: for a pod in shop and a mesh in infra, list infra. Default: those in
-  # `namespaces`. If both lists are empty, the cluster adds sidecars only for a mesh in the pod's own namespace.
+  # The namespaces of meshes that pods of other namespaces use: for a pod in shop and a mesh in infra, list infra. If it is
+  # empty, the value `namespaces` applies. If that is empty too, pods get sidecars only for a mesh in their own namespace.
   meshNamespaces: []
 
 serviceAccount:
@@ -103,8 +103,8 @@ monitoring:
   enabled: false
   # Labels by which your Prometheus selects monitors and rules, such as `release: kube-prometheus-stack`.
   labels: {}
-  # Where Prometheus looks for daemons and sidecars. By default, it looks for daemons in all namespaces, and for sidecars in
-  # those that the operator manages.
+  # Where Prometheus looks for daemons and sidecars. If it is empty, Prometheus looks in the namespaces that the operator
+  # manages. Without perNamespace, it then also looks for daemons in all others.
   namespaces: []
   # Create monitors and alerts in each of monitoring.namespaces: true, false, or auto, which means true on OpenShift. See
   # docs/monitoring.md#monitors-in-each-namespace in the chart.
@@ -138,8 +138,7 @@ resources:
 nameOverride: ""
 fullnameOverride: ""
 
-# Settings of the operator's pods. podLabels can't override `app.kubernetes.io/name`, `/instance`, `/component` or
-# `/part-of`, since the pods are found by those labels.
+# Settings of the operator's pods.
 podAnnotations: {}
 podLabels: {}
 priorityClassName: ""

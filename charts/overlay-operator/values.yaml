@@ -103,8 +103,8 @@ monitoring:
   enabled: false
   # Labels by which your Prometheus selects monitors and rules, such as `release: kube-prometheus-stack`.
   labels: {}
-  # Where Prometheus looks for daemons and sidecars. If it is empty, Prometheus looks in the namespaces that the operator
-  # manages. Without perNamespace, it then also looks for daemons in all others.
+  # Where Prometheus looks for daemons and sidecars. If the list is empty, Prometheus looks for sidecars in the namespaces
+  # that the operator manages, and for daemons everywhere. With perNamespace, it looks for both only in the managed ones.
   namespaces: []
   # Create monitors and alerts in each of monitoring.namespaces: true, false, or auto, which means true on OpenShift. See
   # docs/monitoring.md#monitors-in-each-namespace in the chart.

@@ -210,7 +210,7 @@ pub fn client_secret_names(node: &OverlayNode) -> Vec<String> {
 }
 
 /// The identities that the daemons let in: those of sidecars and clients, and `…/client/NAME` for each entry of
-/// `auth.clients`. Certificates that people sign themselves have that one. The operator is let in only if it has work there.
+/// `auth.clients`, which a certificate that people sign themselves may have. The operator is let in only if it has work there.
 ///
 /// # Errors
 /// As [`names::client_identity`].

@@ -21,9 +21,10 @@ pub struct Sidecar {
     #[serde(flatten)]
     pub permissions: Permissions,
     /// Applications that have their own name, credentials and quota. An application is the pods that run as one
-    /// ServiceAccount. The other pods of this namespace share the permissions that are set directly in spec.sidecar,
-    /// and get no sidecar if none are set there. At most 100. Restart the pods that ran before their application was
-    /// added, and restart an application's pods after you change its octetStream. Other changes need no restart.
+    /// ServiceAccount. At most 100. Labelled pods of this namespace that belong to no application share the permissions
+    /// that you set directly in spec.sidecar. If you set no permissions there, those pods get no sidecar. Restart the
+    /// pods that ran before their application was added, and restart an application's pods after you change its
+    /// octetStream. Other changes need no restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "applications")]
     pub applications: Vec<Application>,
@@ -39,11 +40,11 @@ pub struct Sidecar {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1_024, max = 65_535))]
     pub metrics_port: Option<i32>,
-    /// Set this to Text if your publishers send text under a binary type, such as application/octet-stream. Subscribers
-    /// get each message as a CloudEvent. With Base64, which applies without this field, a payload of a binary type is
-    /// in the event's member data_base64. With Text, every payload that is valid UTF-8 is in the member data. Text has
-    /// a side effect: a CloudEvent that you publish no longer arrives unchanged, but as the data of a new event. A
-    /// change applies to new pods, and does not restart others.
+    /// How subscribers get a payload of a binary type, such as application/octet-stream. A sidecar delivers each
+    /// message as a CloudEvent in JSON. By default (Base64), such a payload is in the event's member data_base64.
+    /// Choose Text if your publishers send text under a binary type. Every payload that is valid UTF-8 is then in the
+    /// member data. Text also wraps every message in a new event. So if your publishers send CloudEvents of their own,
+    /// keep Base64, which delivers their events unwrapped. A change applies to new pods, and does not restart others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub octet_stream: Option<OctetStream>,
     /// Compute resources of the sidecar's container. By default, the operator chooses amounts that keep the pod in its
@@ -62,10 +63,12 @@ pub struct Client {
     /// The client's name. At most 63 characters.
     #[schemars(schema_with = "client_name")]
     pub name: String,
-    /// How long the client's certificate and token are valid, for a Secret that you copy to another cluster or machine.
-    /// The Secret is renewed after a third of this time. Earlier copies stay valid, but none outlasts the CA. Once this
-    /// is set, you can't shorten or remove it, or change the client's permissions: use a new name instead. Without it,
-    /// credentials last 24h. Range: 24h to 8760h, which is a year.
+    /// How long the client's certificate and token are valid. Set this field if you copy the client's Secret to another
+    /// cluster or machine. The operator renews the Secret after a third of the lifetime. Your copy stays valid for the
+    /// whole lifetime, unless the operator's certificate authority (CA) expires or its keys are replaced. The operator
+    /// can't change the expiry or the permissions in your copy. So once you have set a lifetime, you can't shorten it,
+    /// remove it or change the client's permissions. Instead, remove the client and add it under a new name. Without
+    /// this field, credentials last 24h. Range: 24h to 8760h, which is a year.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "lifetime")]
     pub lifetime: Option<Duration>,
@@ -91,8 +94,9 @@ pub struct Application {
     /// The application's permissions for topics, objects and values.
     #[serde(flatten)]
     pub permissions: Permissions,
-    /// Requests that each daemon accepts per second from these pods, and reserves for them. Without it, they have an
-    /// equal share of the rest of limits.requestsPerSecond, and may use what others leave. Range: 1 to 10000000.
+    /// How many requests per second each daemon accepts from all the application's pods together. The daemon reserves
+    /// this rate out of limits.requestsPerSecond. Applications without this field get equal shares of the unreserved
+    /// rate, and may use more while the daemon is lightly loaded. Range: 1 to 10000000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = bounds::RATE.min, max = bounds::RATE.max))]
     pub requests_per_second: Option<u32>,
@@ -125,8 +129,8 @@ pub enum OctetStream {
 /// What a client or an application may do.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Permissions {
-    /// Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64.
-    /// A change issues new tokens, which reach running pods without a restart.
+    /// Topics on which publishing is allowed. Each item is a topic, or a prefix followed by `*`, such as orders.*. At
+    /// most 64. A change issues new tokens, which reach running pods without a restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "topics")]
     pub publish: Vec<TopicFilter>,
@@ -150,8 +154,8 @@ pub struct Permissions {
 /// The keys that a client or an application may use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ValuePermissions {
-    /// Keys that may be read and watched: exact, or the beginning of keys and `*`, such as flags/*. At most 64. A change
-    /// issues new tokens, which reach running pods without a restart.
+    /// Keys that may be read and watched. Each item is a key, or a prefix followed by `*`, such as flags/*. At most 64.
+    /// A change issues new tokens, which reach running pods without a restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "keys")]
     pub read: Vec<TopicFilter>,

@@ -184,9 +184,8 @@ pub struct FileStatus {
     /// being replaced. These pods don't count as applied.
     #[serde(default)]
     pub unhealthy: i32,
-    /// The number of pods that have applied the key's current version without a notify request, so that their program
-    /// could not have refused it. In the other pods that have applied it, the program has answered that request with
-    /// 2xx.
+    /// How many of the pods that count as applied have no notify setting for this key. These pods have the current
+    /// version, but nobody has asked their program whether it can load the files.
     #[serde(default)]
     pub unasked: i32,
     /// Why the operator can't tell which pods have the key's current version, or why the key has no version.

@@ -20,19 +20,20 @@ pub struct ConfigMapSource {
     /// The name of the ConfigMap. At most 253 characters.
     #[schemars(schema_with = "config_map_name")]
     pub name: String,
-    /// The key in the mesh under which the whole ConfigMap is stored as one folder, such as conf/prometheus. At most
-    /// 255 bytes.
+    /// The key in the mesh under which the whole ConfigMap is stored as one folder, such as conf/prometheus. Set
+    /// exactly one of the fields key and keys. At most 255 bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "source_key")]
     pub key: Option<TopicFilter>,
-    /// A prefix of keys in the mesh, such as flags/*. Each key of the ConfigMap becomes a key under this prefix, and
-    /// the prefix has no other keys. You need not list the prefix in values.sources. At most 255 bytes.
+    /// A prefix of keys in the mesh, such as flags/*. Each entry of the ConfigMap becomes a key under this prefix. The
+    /// operator deletes any other key under the prefix. You need not list the prefix in values.sources. At most 255
+    /// bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "prefix")]
     pub keys: Option<TopicFilter>,
     /// Gives each change of the ConfigMap to a few running pods (the canaries) first, and rolls the change back if they
-    /// refuse it, crash or turn unready. It works only with the field key, and not with keys. Start with {newTemplates:
-    /// Latest}.
+    /// refuse it, crash or turn unready. A rollout needs the field key, and does not work with keys. To turn rollouts
+    /// on, write `rollout: {newTemplates: Latest}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<Rollout>,
 }
@@ -60,8 +61,8 @@ pub struct FileMount {
     #[schemars(schema_with = "followed_key")]
     pub key: TopicFilter,
     /// The folder in which every container of the pods gets the files, such as /etc/prometheus. If the key's value is a
-    /// single file, that file is named after the last part of the key. Leave this field out if the pods mount the key's
-    /// ConfigMap themselves. At most 255 characters.
+    /// single file, that file is named after the last part of the key. Leave this field out if the key comes from a
+    /// ConfigMap that the pods already mount as a volume. The files then appear at that mount. At most 255 characters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "mount_path")]
     pub mount_path: Option<String>,
@@ -85,13 +86,15 @@ pub struct FileMount {
     #[schemars(schema_with = "from_one_kibibyte")]
     pub max_size: Option<Size>,
     /// Whether the previous version of the files stays in the folder until the next change, for a program that reads
-    /// slowly. A program that watches a single file then gets no event for a change. By default, a version is kept only
-    /// if it is larger than 1Mi.
+    /// slowly. Set this field to false if your program watches a single file, because that watch fires only when the
+    /// old file is deleted. Also set it to false if your program scans all subfolders, or it loads both versions.
+    /// Default: true if the files have more than 1Mi in total, and otherwise false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_previous: Option<bool>,
-    /// The permissions of the files, like defaultMode of a volume: 0440 in YAML, or 288 in JSON. In a pod, their owner and group
-    /// may always read them. If others may not, the pod needs securityContext.fsGroup or runAsGroup. Default: 0644, and 0755
-    /// for executables. Range: 0 to 511, which is 0777.
+    /// The permissions of the files, like defaultMode of a volume: 0440 in YAML, or 288 in JSON. In a pod, the files'
+    /// owner and group always get read permission. If the mode is not world-readable, set fsGroup or runAsGroup in the
+    /// pod's securityContext, so that your program is in the files' group. Default: 0644, and 0755 for executables.
+    /// Range: 0 to 511, which is 0777.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "mode")]
     pub mode: Option<u32>,
@@ -142,8 +145,9 @@ pub struct Signal {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 2_147_483_647))]
     pub user: Option<i64>,
-    /// Whether the program gets the signal even if it shows no handler for it, as with a program that uses sigwait. A
-    /// process with the program's name that does not expect the signal is then terminated by it. Default: false.
+    /// By default, a process gets the signal only if it has installed a handler. Set this field to true for a program
+    /// that uses sigwait instead of a handler. Beware that the signal then kills a process of the same name that does
+    /// not expect a signal. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub assume_handler: bool,
 }

@@ -11,15 +11,16 @@ use super::size::{Size, from_one_mebibyte};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Cache {
-    /// How much of limits.memory each daemon may use for objects (stored blobs). The default is a quarter, or less if
-    /// you have lowered limits.memory. You may set up to three quarters, but more than half shortens the history of
-    /// messages. Range: 1Mi to 999Gi. A change applies without a restart.
+    /// How much of limits.memory each daemon may use for objects (stored blobs). You may set up to three quarters, but
+    /// more than half can shorten the history of messages. The default is a quarter. If limits.memory is below 86Mi
+    /// (683Mi with profile Macronode), the default shrinks to as little as an eighth, to leave room for messages.
+    /// Range: 1Mi to 999Gi. A change applies without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "from_one_mebibyte")]
     pub memory: Option<Size>,
-    /// How long a cached copy of an object stays after its last use. This does not apply to the two daemons that keep
-    /// the object for its whole lifetime, which is set when the object is stored. Default: 10m. Range: 1s to 720h. A
-    /// change applies without a restart.
+    /// How long a cached copy of an object stays after its last use. The object's keepers, the two daemons that store
+    /// it, ignore this field. They keep the object for the lifetime that it got when it was stored. Default: 10m.
+    /// Range: 1s to 720h. A change applies without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "within::<{ bounds::CACHE_TTL_MS.min }, { bounds::CACHE_TTL_MS.max }>")]
     pub ttl: Option<Duration>,

@@ -12,8 +12,8 @@ pub const MAX_PEERS: usize = overlay_protocol::config::MAX_PEERS;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Peers {
-    /// The transport with which the replicas dial each other: TCP, or QUIC if transports.quic.enabled is
-    /// true. Default: TCP. A change applies to new sessions, without a restart.
+    /// The transport with which the replicas dial each other: TCP, or QUIC if transports.quic.enabled is true. Tor is
+    /// allowed only in peers.static. Default: TCP. A change applies to new sessions, without a restart.
     pub transport: PeerTransport,
     /// Daemons that you run yourself as members of this mesh, for example on a machine outside Kubernetes. Each becomes
     /// a peer of every replica, and must always run. It needs this mesh's credentials and a list of the replicas, as

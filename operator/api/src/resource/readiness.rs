@@ -10,9 +10,9 @@ use super::duration::{Duration, within};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Readiness {
-    /// Peers to which a daemon must be connected to be ready. The operator lowers it to the number of
-    /// peers minus one, so that one pod can always be replaced; status.effective.minPeers shows the result.
-    /// Default: 0. Range: 0 to 500. A change applies without a restart.
+    /// Peers to which a daemon must be connected to be ready. The operator caps this setting at the number of peers
+    /// minus one, so that one pod can always be replaced. status.effective.minPeers shows the result. Default: 0.
+    /// Range: 0 to 500. A change applies without a restart.
     #[schemars(range(min = bounds::MIN_PEERS.min, max = bounds::MIN_PEERS.max))]
     pub min_peers: u32,
     /// How long a daemon stays ready after it lost peers and has fewer than minPeers. Default: 10s. Range:
@@ -28,8 +28,9 @@ pub struct Readiness {
     /// applies without a restart.
     #[schemars(range(min = bounds::PRESSURE.min, max = bounds::PRESSURE.max))]
     pub unready_at_percent: u8,
-    /// Utilization in percent below which the daemon accepts writes and is ready again at once. It also recovers after
-    /// 30 s below shedAtPercent. Default: 60. Range: 0 to 99. A change applies without a restart.
+    /// An overloaded daemon recovers as soon as its utilization is below this percentage, or after 30 s below
+    /// shedAtPercent. It then accepts writes and is ready again. Default: 60. Range: 0 to 99. A change applies without
+    /// a restart.
     #[schemars(range(min = bounds::RECOVERY.min, max = bounds::RECOVERY.max))]
     pub recover_at_percent: u8,
 }

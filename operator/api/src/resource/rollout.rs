@@ -32,17 +32,16 @@ pub fn mistyped(annotations: &BTreeMap<String, String>) -> impl Iterator<Item = 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Rollout {
-    /// The version of the ConfigMap with which the pods of a new pod template start, as after a release or `kubectl
-    /// rollout restart`. With Latest, they start with what the ConfigMap holds now, as with a plain volume, so a
-    /// release may change the image and the configuration together. With Stable, every new pod starts with the last
-    /// version that was rolled out successfully. This field is required. An older OverlayNode that lacks it behaves as
-    /// with Stable.
+    /// Which version of the ConfigMap new pods get after you change a workload's pod template, or run
+    /// `kubectl rollout restart`. With Latest, the pods get what the ConfigMap holds now, as with a plain volume.
+    /// Choose Latest if a new image may need its new configuration. With Stable, the pods get the last version that
+    /// passed a rollout. You must set this field when you add a rollout. An existing rollout without it uses Stable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_templates: Option<NewTemplates>,
-    /// How many canaries each step of a rollout has. Canaries are the running pods that test a new version of the
-    /// ConfigMap before the others get it. List rising numbers of pods (up to 100) first, and then rising percentages,
-    /// such as `[1, 10%, 50%]`. They apply to each workload separately, or to each pod template with newTemplates:
-    /// Latest. After the last step, all pods get the version. Default: 1 and 25%. At most 10 steps.
+    /// The total number of canaries in each step of a rollout, such as `[1, 10%, 50%]`. Canaries are the running pods
+    /// that test a new version of the ConfigMap before the others get it. The steps must rise, and numbers of pods (up
+    /// to 100) must come before percentages. After the last step, all pods get the version. Canaries are counted for
+    /// each workload, or for each pod template if newTemplates is Latest. Default: `[1, 25%]`. At most 10 steps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "steps")]
     pub steps: Vec<IntOrString>,

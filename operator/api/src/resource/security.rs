@@ -56,10 +56,10 @@ pub struct Auth {
     /// pods.
     #[schemars(schema_with = "tenants")]
     pub tenants: Vec<TenantId>,
-    /// Clients that get no sidecar from the operator, such as those outside the cluster. At most 64. Each has its
-    /// credentials in a Secret: for the OverlayNode mesh and the client billing, that is mesh-client-billing. Whoever
-    /// is not listed is rejected, and a removed client loses its session within seconds. `overlay-operator local`
-    /// ignores them. A change applies without a restart.
+    /// Clients that get no sidecar from the operator, such as those outside the cluster. At most 64. These clients can
+    /// connect only if you list them here. Each client has its credentials in a Secret: for the OverlayNode mesh and
+    /// the client billing, the Secret is mesh-client-billing. If you remove a client, it loses its session within
+    /// seconds. `overlay-operator local` ignores them. A change applies without a restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "clients")]
     pub clients: Vec<Client>,

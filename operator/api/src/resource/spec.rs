@@ -132,18 +132,20 @@ pub struct OverlayNodeSpec {
     /// where it can. Must be true with profile Micronode. Default: true. A change restarts the pods.
     #[serde(default = "default_amnesia")]
     pub amnesia: bool,
-    /// The number of daemons. A mesh of 2 accepts no messages while one of them is unreachable. Scaling does not
-    /// restart the pods that stay. Before the operator removes a daemon, it waits until the remaining daemons have that
+    /// The number of daemons. A mesh of 2 accepts no writes while one daemon is unreachable. Scaling does not restart
+    /// the pods that stay. Before the operator removes a daemon, it waits until the remaining daemons have that
     /// daemon's objects. Scaling to 0 loses all data. A mesh of more than 100 needs a `gossip.fanout` of 4 to 16, and
     /// can't have `peers.static`. Default: 3. Range: 0 to 1000.
     #[serde(default = "default_replicas")]
     #[schemars(range(min = 0, max = overlay_protocol::topology::MAX_MEMBERS))]
     pub replicas: i32,
     /// Set this to true while you repair a mesh by hand. The operator then leaves the pods, their configuration and the
-    /// Services alone: it neither applies changes of the spec to them, nor reverts your edits. It still updates the
-    /// status, and renews certificates and tokens, so changed permissions do apply. A client or application that you
-    /// remove during the pause keeps its access until its credentials expire. That takes up to a day, or up to the
-    /// client's `lifetime`. The operator restarts the pods of a paused mesh only if you replace a leaked CA.
+    /// Services alone: it neither applies changes of the spec to them, nor reverts your edits. The operator still
+    /// updates the status, and renews certificates and tokens. Changed permissions do apply, because they are in the
+    /// tokens. Removing a client or application has no immediate effect, because the list of who may connect is in the
+    /// daemons' configuration. A removed client or application keeps its access until its credentials expire, which
+    /// takes up to a day, or up to the client's `lifetime`. The operator restarts the pods of a paused mesh only if you
+    /// replace a leaked CA.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
     /// Before a daemon is stopped for a restart, a scale-down or an eviction, the operator checks that the mesh stays
@@ -232,8 +234,9 @@ pub struct OverlayNodeSpec {
     /// What the daemons log, to standard error.
     #[serde(default)]
     pub logging: Logging,
-    /// Compute resources of the daemon's container. Without them it has no limits, and requests only the
-    /// ephemeral-storage that storage needs if it has no storageClassName. A change restarts the pods.
+    /// Compute resources of the daemon's container. By default, the container has no limits, and requests no cpu or
+    /// memory. If you set spec.storage without a storageClassName, the container requests ephemeral-storage for that
+    /// volume. A change restarts the pods.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "none_if_default")]
     pub resources: Option<Resources>,
     /// Labels that a Kubernetes node must have to run a daemon. At most 32. A change restarts the pods.

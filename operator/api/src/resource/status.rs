@@ -60,7 +60,8 @@ pub struct OverlayNodeStatus {
     /// FilesApplied. The reason and message of Ready say what is wrong; kubectl get shows them.
     #[schemars(schema_with = "conditions")]
     pub conditions: Vec<Condition>,
-    /// The column STATUS of kubectl get: the reason of Ready, or that of Degraded while both conditions are true.
+    /// The column STATUS of kubectl get. It normally shows the reason of the condition Ready. If the mesh is ready, but
+    /// is partitioned or has failed daemons, it shows the reason of the condition Degraded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub summary: Option<String>,
     /// The operator's version, and the versions of daemons, sidecars and clients that work with it.
@@ -70,8 +71,8 @@ pub struct OverlayNodeStatus {
     /// image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Upgrade>,
-    /// Warnings about things that do not stop the mesh, but are probably mistakes. These texts are for people. Scripts
-    /// find the same warnings in findings and warningDetails.
+    /// Warnings about things that do not stop the mesh, but are probably mistakes. These texts are for people. In a
+    /// script, use status.findings and status.warningDetails instead.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The warnings of status.warnings in a form for scripts, apart from those that status.findings already lists. Most
@@ -92,7 +93,8 @@ pub struct OverlayNodeStatus {
     /// their rotation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trust: Option<TrustStatus>,
-    /// The Secrets of applications in other namespaces, as NAMESPACE/NAME.
+    /// The Secrets with credentials that the operator has created for applications in other namespaces, as
+    /// NAMESPACE/NAME.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub exported_secrets: Vec<String>,
     /// What is added to the pods that get a sidecar, and how many pods have one. It needs spec.sidecar.
@@ -109,7 +111,8 @@ pub struct OverlayNodeStatus {
     /// behind.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<FileStatus>,
-    /// The Lease of the operator that keeps configMaps and files up to date, as NAMESPACE/NAME.
+    /// The operator's Lease for leader election, as NAMESPACE/NAME. `overlay-operator wait` reads the Lease to check
+    /// that an operator still updates status.configMaps and status.files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub operator_lease: Option<String>,
 }

@@ -27,12 +27,12 @@ pub struct Values {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = bounds::VALUE_KEYS.min, max = bounds::VALUE_KEYS.max))]
     pub max_keys: Option<u32>,
-    /// The maximum lifetime of a value, which a value also gets if its writer sets no ttl. With amnesia (daemons keep
-    /// everything in memory), the default and the maximum are 720h. Without amnesia, there is no limit by default. Set
-    /// this field, even to 720h, if it is fine for your values to expire: readers then get 404 for an expired key. If
-    /// you leave it unset, the mesh treats an expiry after the default 720h as an accident. The condition ValuesReady
-    /// warns seven days before, and readers get 503 afterwards. That does not apply to keys with a source. Range: 10s
-    /// to 87600h. A change of the lifetime applies to later writes, without a restart.
+    /// How long a value lasts if its writer sets no ttl. A writer can't set a longer ttl. With amnesia (daemons keep
+    /// everything in memory), values expire after 720h (30 days) by default, which is also the maximum. Without
+    /// amnesia, there is no limit by default. If you want your values to expire, set this field, even to 720h. Readers
+    /// then get 404 for an expired key. If you leave the field unset, a key that expires after the default 720h counts
+    /// as lost, unless it has a source. Readers get 503 for a lost key. The condition ValuesReady warns you seven days
+    /// before a key is lost. Range: 10s to 87600h. A change of the lifetime applies to later writes, without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "within::<{ bounds::VALUE_LIFETIME_MS.min }, { bounds::VALUE_LIFETIME_MS.max }>")]
     pub max_lifetime: Option<Duration>,

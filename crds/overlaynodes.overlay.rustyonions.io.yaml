@@ -463,12 +463,12 @@ spec:
                 description: Which messages the mesh carries, and which clients may connect to it.
                 properties:
                   clients:
-                    description: "Clients that get no sidecar from the operator, such as those outside the cluster. At most 64. Each has its credentials in a Secret: for the OverlayNode mesh and the client billing, that is mesh-client-billing. Whoever is not listed is rejected, and a removed client loses its session within seconds. `overlay-operator local` ignores them. A change applies without a restart."
+                    description: "Clients that get no sidecar from the operator, such as those outside the cluster. At most 64. These clients can connect only if you list them here. Each client has its credentials in a Secret: for the OverlayNode mesh and the client billing, the Secret is mesh-client-billing. If you remove a client, it loses its session within seconds. `overlay-operator local` ignores them. A change applies without a restart."
                     items:
                       description: A client in another pod, or outside the cluster.
                       properties:
                         lifetime:
-                          description: "How long the client's certificate and token are valid, for a Secret that you copy to another cluster or machine. The Secret is renewed after a third of this time. Earlier copies stay valid, but none outlasts the CA. Once this is set, you can't shorten or remove it, or change the client's permissions: use a new name instead. Without it, credentials last 24h. Range: 24h to 8760h, which is a year."
+                          description: "How long the client's certificate and token are valid. Set this field if you copy the client's Secret to another cluster or machine. The operator renews the Secret after a third of the lifetime. Your copy stays valid for the whole lifetime, unless the operator's certificate authority (CA) expires or its keys are replaced. The operator can't change the expiry or the permissions in your copy. So once you have set a lifetime, you can't shorten it, remove it or change the client's permissions. Instead, remove the client and add it under a new name. Without this field, credentials last 24h. Range: 24h to 8760h, which is a year."
                           maxLength: 24
                           type: string
                           x-kubernetes-validations:
@@ -503,7 +503,10 @@ spec:
                           maxItems: 2
                           type: array
                         publish:
-                          description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change issues new tokens, which reach running pods without a restart."
+                          description: >-
+                            Topics on which publishing is allowed. Each item is a topic, or a prefix
+                            followed by `*`, such as orders.*. At most 64. A change issues new tokens, which reach
+                            running pods without a restart.
                           items:
                             maxLength: 255
                             minLength: 1
@@ -543,7 +546,10 @@ spec:
                             pods without a restart.
                           properties:
                             read:
-                              description: "Keys that may be read and watched: exact, or the beginning of keys and `*`, such as flags/*. At most 64. A change issues new tokens, which reach running pods without a restart."
+                              description: >-
+                                Keys that may be read and watched. Each item is a key, or a prefix followed by
+                                `*`, such as flags/*. At most 64. A change issues new tokens, which reach running
+                                pods without a restart.
                               items:
                                 maxLength: 255
                                 minLength: 1
@@ -638,7 +644,7 @@ spec:
                         isQuantity(self) && quantity(self).compareTo(quantity('1Mi')) >= 0 &&
                         quantity(self).compareTo(quantity('999Gi')) <= 0
                   memory:
-                    description: "How much of limits.memory each daemon may use for objects (stored blobs). The default is a quarter, or less if you have lowered limits.memory. You may set up to three quarters, but more than half shortens the history of messages. Range: 1Mi to 999Gi. A change applies without a restart."
+                    description: "How much of limits.memory each daemon may use for objects (stored blobs). You may set up to three quarters, but more than half can shorten the history of messages. The default is a quarter. If limits.memory is below 86Mi (683Mi with profile Macronode), the default shrinks to as little as an eighth, to leave room for messages. Range: 1Mi to 999Gi. A change applies without a restart."
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
@@ -656,7 +662,7 @@ spec:
                         isQuantity(self) && quantity(self).compareTo(quantity('1Mi')) >= 0 &&
                         quantity(self).compareTo(quantity('999Gi')) <= 0
                   ttl:
-                    description: "How long a cached copy of an object stays after its last use. This does not apply to the two daemons that keep the object for its whole lifetime, which is set when the object is stored. Default: 10m. Range: 1s to 720h. A change applies without a restart."
+                    description: "How long a cached copy of an object stays after its last use. The object's keepers, the two daemons that store it, ignore this field. They keep the object for the lifetime that it got when it was stored. Default: 10m. Range: 1s to 720h. A change applies without a restart."
                     maxLength: 24
                     type: string
                     x-kubernetes-validations:
@@ -1054,7 +1060,7 @@ spec:
                 maxProperties: 32
                 type: object
               paused:
-                description: "Set this to true while you repair a mesh by hand. The operator then leaves the pods, their configuration and the Services alone: it neither applies changes of the spec to them, nor reverts your edits. It still updates the status, and renews certificates and tokens, so changed permissions do apply. A client or application that you remove during the pause keeps its access until its credentials expire. That takes up to a day, or up to the client's `lifetime`. The operator restarts the pods of a paused mesh only if you replace a leaked CA."
+                description: "Set this to true while you repair a mesh by hand. The operator then leaves the pods, their configuration and the Services alone: it neither applies changes of the spec to them, nor reverts your edits. The operator still updates the status, and renews certificates and tokens. Changed permissions do apply, because they are in the tokens. Removing a client or application has no immediate effect, because the list of who may connect is in the daemons' configuration. A removed client or application keeps its access until its credentials expire, which takes up to a day, or up to the client's `lifetime`. The operator restarts the pods of a paused mesh only if you replace a leaked CA."
                 type: boolean
               peers:
                 default:
@@ -1122,7 +1128,7 @@ spec:
                         !peer.address.matches('[.][oO][nN][iI][oO][nN][.]?:'))
                   transport:
                     default: TCP
-                    description: "The transport with which the replicas dial each other: TCP, or QUIC if transports.quic.enabled is true. Default: TCP. A change applies to new sessions, without a restart."
+                    description: "The transport with which the replicas dial each other: TCP, or QUIC if transports.quic.enabled is true. Tor is allowed only in peers.static. Default: TCP. A change applies to new sessions, without a restart."
                     enum:
                     - TCP
                     - QUIC
@@ -4173,7 +4179,7 @@ spec:
                 properties:
                   minPeers:
                     default: 0
-                    description: "Peers to which a daemon must be connected to be ready. The operator lowers it to the number of peers minus one, so that one pod can always be replaced; status.effective.minPeers shows the result. Default: 0. Range: 0 to 500. A change applies without a restart."
+                    description: "Peers to which a daemon must be connected to be ready. The operator caps this setting at the number of peers minus one, so that one pod can always be replaced. status.effective.minPeers shows the result. Default: 0. Range: 0 to 500. A change applies without a restart."
                     format: int32
                     maximum: 500
                     minimum: 0
@@ -4190,7 +4196,7 @@ spec:
                         duration('0s') && duration(self) <= duration('10m')
                   recoverAtPercent:
                     default: 60
-                    description: "Utilization in percent below which the daemon accepts writes and is ready again at once. It also recovers after 30 s below shedAtPercent. Default: 60. Range: 0 to 99. A change applies without a restart."
+                    description: "An overloaded daemon recovers as soon as its utilization is below this percentage, or after 30 s below shedAtPercent. It then accepts writes and is ready again. Default: 60. Range: 0 to 99. A change applies without a restart."
                     format: int32
                     maximum: 99
                     minimum: 0
@@ -4221,7 +4227,7 @@ spec:
                   rule: self.recoverAtPercent < self.shedAtPercent
               replicas:
                 default: 3
-                description: "The number of daemons. A mesh of 2 accepts no messages while one of them is unreachable. Scaling does not restart the pods that stay. Before the operator removes a daemon, it waits until the remaining daemons have that daemon's objects. Scaling to 0 loses all data. A mesh of more than 100 needs a `gossip.fanout` of 4 to 16, and can't have `peers.static`. Default: 3. Range: 0 to 1000."
+                description: "The number of daemons. A mesh of 2 accepts no writes while one daemon is unreachable. Scaling does not restart the pods that stay. Before the operator removes a daemon, it waits until the remaining daemons have that daemon's objects. Scaling to 0 loses all data. A mesh of more than 100 needs a `gossip.fanout` of 4 to 16, and can't have `peers.static`. Default: 3. Range: 0 to 1000."
                 format: int32
                 maximum: 1000
                 minimum: 0
@@ -4231,9 +4237,10 @@ spec:
                   limits: {}
                   requests: {}
                 description: >-
-                  Compute resources of the daemon's container. Without them it has no limits, and
-                  requests only the ephemeral-storage that storage needs if it has no
-                  storageClassName. A change restarts the pods.
+                  Compute resources of the daemon's container. By default, the container has no
+                  limits, and requests no cpu or memory. If you set spec.storage without a
+                  storageClassName, the container requests ephemeral-storage for that volume. A change
+                  restarts the pods.
                 properties:
                   limits:
                     additionalProperties:
@@ -4326,11 +4333,11 @@ spec:
                   applications:
                     description: >-
                       Applications that have their own name, credentials and quota. An application is
-                      the pods that run as one ServiceAccount. The other pods of this namespace share
-                      the permissions that are set directly in spec.sidecar, and get no sidecar if none
-                      are set there. At most 100. Restart the pods that ran before their application
-                      was added, and restart an application's pods after you change its octetStream.
-                      Other changes need no restart.
+                      the pods that run as one ServiceAccount. At most 100. Labelled pods of this
+                      namespace that belong to no application share the permissions that you set directly
+                      in spec.sidecar. If you set no permissions there, those pods get no sidecar.
+                      Restart the pods that ran before their application was added, and restart an
+                      application's pods after you change its octetStream. Other changes need no restart.
                     items:
                       description: The pods with a sidecar that run as one ServiceAccount.
                       properties:
@@ -4344,11 +4351,7 @@ spec:
                             description: A folder in the pods of an application that is kept equal to a key.
                             properties:
                               keepPrevious:
-                                description: >-
-                                  Whether the previous version of the files stays in the folder until the next
-                                  change, for a program that reads slowly. A program that watches a single file then
-                                  gets no event for a change. By default, a version is kept only if it is larger
-                                  than 1Mi.
+                                description: "Whether the previous version of the files stays in the folder until the next change, for a program that reads slowly. Set this field to false if your program watches a single file, because that watch fires only when the old file is deleted. Also set it to false if your program scans all subfolders, or it loads both versions. Default: true if the files have more than 1Mi in total, and otherwise false."
                                 type: boolean
                               key:
                                 description: >-
@@ -4377,7 +4380,7 @@ spec:
                                     isQuantity(self) && quantity(self).compareTo(quantity('1Ki')) >= 0 &&
                                     quantity(self).compareTo(quantity('999Gi')) <= 0
                               mode:
-                                description: "The permissions of the files, like defaultMode of a volume: 0440 in YAML, or 288 in JSON. In a pod, their owner and group may always read them. If others may not, the pod needs securityContext.fsGroup or runAsGroup. Default: 0644, and 0755 for executables. Range: 0 to 511, which is 0777."
+                                description: "The permissions of the files, like defaultMode of a volume: 0440 in YAML, or 288 in JSON. In a pod, the files' owner and group always get read permission. If the mode is not world-readable, set fsGroup or runAsGroup in the pod's securityContext, so that your program is in the files' group. Default: 0644, and 0755 for executables. Range: 0 to 511, which is 0777."
                                 format: int32
                                 maximum: 511
                                 minimum: 0
@@ -4391,8 +4394,9 @@ spec:
                                 description: >-
                                   The folder in which every container of the pods gets the files, such as
                                   /etc/prometheus. If the key's value is a single file, that file is named after the last
-                                  part of the key. Leave this field out if the pods mount the key's ConfigMap
-                                  themselves. At most 255 characters.
+                                  part of the key. Leave this field out if the key comes from a ConfigMap that the
+                                  pods already mount as a volume. The files then appear at that mount. At most 255
+                                  characters.
                                 maxLength: 255
                                 type: string
                                 x-kubernetes-validations:
@@ -4436,7 +4440,7 @@ spec:
                                   processes.
                                 properties:
                                   assumeHandler:
-                                    description: "Whether the program gets the signal even if it shows no handler for it, as with a program that uses sigwait. A process with the program's name that does not expect the signal is then terminated by it. Default: false."
+                                    description: "By default, a process gets the signal only if it has installed a handler. Set this field to true for a program that uses sigwait instead of a handler. Beware that the signal then kills a process of the same name that does not expect a signal. Default: false."
                                     type: boolean
                                   name:
                                     description: The signal to send.
@@ -4621,7 +4625,10 @@ spec:
                           - Text
                           type: string
                         publish:
-                          description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change issues new tokens, which reach running pods without a restart."
+                          description: >-
+                            Topics on which publishing is allowed. Each item is a topic, or a prefix
+                            followed by `*`, such as orders.*. At most 64. A change issues new tokens, which reach
+                            running pods without a restart.
                           items:
                             maxLength: 255
                             minLength: 1
@@ -4637,7 +4644,7 @@ spec:
                           type: array
                           x-kubernetes-list-type: set
                         requestsPerSecond:
-                          description: "Requests that each daemon accepts per second from these pods, and reserves for them. Without it, they have an equal share of the rest of limits.requestsPerSecond, and may use what others leave. Range: 1 to 10000000."
+                          description: "How many requests per second each daemon accepts from all the application's pods together. The daemon reserves this rate out of limits.requestsPerSecond. Applications without this field get equal shares of the unreserved rate, and may use more while the daemon is lightly loaded. Range: 1 to 10000000."
                           format: int32
                           maximum: 10000000
                           minimum: 1
@@ -4676,7 +4683,10 @@ spec:
                             pods without a restart.
                           properties:
                             read:
-                              description: "Keys that may be read and watched: exact, or the beginning of keys and `*`, such as flags/*. At most 64. A change issues new tokens, which reach running pods without a restart."
+                              description: >-
+                                Keys that may be read and watched. Each item is a key, or a prefix followed by
+                                `*`, such as flags/*. At most 64. A change issues new tokens, which reach running
+                                pods without a restart.
                               items:
                                 maxLength: 255
                                 minLength: 1
@@ -4740,7 +4750,14 @@ spec:
                     maxItems: 2
                     type: array
                   octetStream:
-                    description: "Set this to Text if your publishers send text under a binary type, such as application/octet-stream. Subscribers get each message as a CloudEvent. With Base64, which applies without this field, a payload of a binary type is in the event's member data_base64. With Text, every payload that is valid UTF-8 is in the member data. Text has a side effect: a CloudEvent that you publish no longer arrives unchanged, but as the data of a new event. A change applies to new pods, and does not restart others."
+                    description: >-
+                      How subscribers get a payload of a binary type, such as
+                      application/octet-stream. A sidecar delivers each message as a CloudEvent in JSON. By default (Base64),
+                      such a payload is in the event's member data_base64. Choose Text if your
+                      publishers send text under a binary type. Every payload that is valid UTF-8 is then in
+                      the member data. Text also wraps every message in a new event. So if your
+                      publishers send CloudEvents of their own, keep Base64, which delivers their events
+                      unwrapped. A change applies to new pods, and does not restart others.
                     enum:
                     - Base64
                     - Text
@@ -4753,7 +4770,10 @@ spec:
                     minimum: 1024
                     type: integer
                   publish:
-                    description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change issues new tokens, which reach running pods without a restart."
+                    description: >-
+                      Topics on which publishing is allowed. Each item is a topic, or a prefix
+                      followed by `*`, such as orders.*. At most 64. A change issues new tokens, which reach
+                      running pods without a restart.
                     items:
                       maxLength: 255
                       minLength: 1
@@ -4841,7 +4861,10 @@ spec:
                       pods without a restart.
                     properties:
                       read:
-                        description: "Keys that may be read and watched: exact, or the beginning of keys and `*`, such as flags/*. At most 64. A change issues new tokens, which reach running pods without a restart."
+                        description: >-
+                          Keys that may be read and watched. Each item is a key, or a prefix followed by
+                          `*`, such as flags/*. At most 64. A change issues new tokens, which reach running
+                          pods without a restart.
                         items:
                           maxLength: 255
                           minLength: 1
@@ -5169,7 +5192,8 @@ spec:
                         key:
                           description: >-
                             The key in the mesh under which the whole ConfigMap is stored as one folder,
-                            such as conf/prometheus. At most 255 bytes.
+                            such as conf/prometheus. Set exactly one of the fields key and keys. At most 255
+                            bytes.
                           maxLength: 255
                           minLength: 1
                           type: string
@@ -5184,9 +5208,9 @@ spec:
                             rule: size(bytes(self)) <= 255 && !self.matches('^[.]overlay/|\\p{Cc}')
                         keys:
                           description: >-
-                            A prefix of keys in the mesh, such as flags/*. Each key of the ConfigMap
-                            becomes a key under this prefix, and the prefix has no other keys. You need not list
-                            the prefix in values.sources. At most 255 bytes.
+                            A prefix of keys in the mesh, such as flags/*. Each entry of the ConfigMap
+                            becomes a key under this prefix. The operator deletes any other key under the prefix.
+                            You need not list the prefix in values.sources. At most 255 bytes.
                           maxLength: 255
                           minLength: 1
                           type: string
@@ -5203,16 +5227,16 @@ spec:
                           - message: "must be the name of a ConfigMap in the namespace of the OverlayNode: lowercase letters, digits, '-' and '.'"
                             rule: self.matches('^[a-z0-9]+((-+|[.])[a-z0-9]+)*$')
                         rollout:
-                          description: "Gives each change of the ConfigMap to a few running pods (the canaries) first, and rolls the change back if they refuse it, crash or turn unready. It works only with the field key, and not with keys. Start with {newTemplates: Latest}."
+                          description: "Gives each change of the ConfigMap to a few running pods (the canaries) first, and rolls the change back if they refuse it, crash or turn unready. A rollout needs the field key, and does not work with keys. To turn rollouts on, write `rollout: {newTemplates: Latest}`."
                           properties:
                             newTemplates:
                               description: >-
-                                The version of the ConfigMap with which the pods of a new pod template start,
-                                as after a release or `kubectl rollout restart`. With Latest, they start with what
-                                the ConfigMap holds now, as with a plain volume, so a release may change the
-                                image and the configuration together. With Stable, every new pod starts with the
-                                last version that was rolled out successfully. This field is required. An older
-                                OverlayNode that lacks it behaves as with Stable.
+                                Which version of the ConfigMap new pods get after you change a workload's pod
+                                template, or run `kubectl rollout restart`. With Latest, the pods get what the
+                                ConfigMap holds now, as with a plain volume. Choose Latest if a new image may need
+                                its new configuration. With Stable, the pods get the last version that passed a
+                                rollout. You must set this field when you add a rollout. An existing rollout
+                                without it uses Stable.
                               enum:
                               - Stable
                               - Latest
@@ -5227,7 +5251,7 @@ spec:
                                   self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$') && duration(self) >=
                                   duration('1s') && duration(self) <= duration('24h')
                             steps:
-                              description: "How many canaries each step of a rollout has. Canaries are the running pods that test a new version of the ConfigMap before the others get it. List rising numbers of pods (up to 100) first, and then rising percentages, such as `[1, 10%, 50%]`. They apply to each workload separately, or to each pod template with newTemplates: Latest. After the last step, all pods get the version. Default: 1 and 25%. At most 10 steps."
+                              description: "The total number of canaries in each step of a rollout, such as `[1, 10%, 50%]`. Canaries are the running pods that test a new version of the ConfigMap before the others get it. The steps must rise, and numbers of pods (up to 100) must come before percentages. After the last step, all pods get the version. Canaries are counted for each workload, or for each pod template if newTemplates is Latest. Default: `[1, 25%]`. At most 10 steps."
                               items:
                                 x-kubernetes-int-or-string: true
                               maxItems: 10
@@ -5264,7 +5288,7 @@ spec:
                     minimum: 1
                     type: integer
                   maxLifetime:
-                    description: "The maximum lifetime of a value, which a value also gets if its writer sets no ttl. With amnesia (daemons keep everything in memory), the default and the maximum are 720h. Without amnesia, there is no limit by default. Set this field, even to 720h, if it is fine for your values to expire: readers then get 404 for an expired key. If you leave it unset, the mesh treats an expiry after the default 720h as an accident. The condition ValuesReady warns seven days before, and readers get 503 afterwards. That does not apply to keys with a source. Range: 10s to 87600h. A change of the lifetime applies to later writes, without a restart."
+                    description: "How long a value lasts if its writer sets no ttl. A writer can't set a longer ttl. With amnesia (daemons keep everything in memory), values expire after 720h (30 days) by default, which is also the maximum. Without amnesia, there is no limit by default. If you want your values to expire, set this field, even to 720h. Readers then get 404 for an expired key. If you leave the field unset, a key that expires after the default 720h counts as lost, unless it has a source. Readers get 503 for a lost key. The condition ValuesReady warns you seven days before a key is lost. Range: 10s to 87600h. A change of the lifetime applies to later writes, without a restart."
                     maxLength: 24
                     type: string
                     x-kubernetes-validations:
@@ -5628,7 +5652,9 @@ spec:
                 format: int32
                 type: integer
               exportedSecrets:
-                description: The Secrets of applications in other namespaces, as NAMESPACE/NAME.
+                description: >-
+                  The Secrets with credentials that the operator has created for applications in
+                  other namespaces, as NAMESPACE/NAME.
                 items:
                   type: string
                 type: array
@@ -5742,9 +5768,9 @@ spec:
                     unasked:
                       default: 0
                       description: >-
-                        The number of pods that have applied the key's current version without a notify
-                        request, so that their program could not have refused it. In the other pods that
-                        have applied it, the program has answered that request with 2xx.
+                        How many of the pods that count as applied have no notify setting for this key.
+                        These pods have the current version, but nobody has asked their program whether
+                        it can load the files.
                       format: int32
                       type: integer
                     unhealthy:
@@ -5836,8 +5862,9 @@ spec:
                 type: integer
               operatorLease:
                 description: >-
-                  The Lease of the operator that keeps configMaps and files up to date, as
-                  NAMESPACE/NAME.
+                  The operator's Lease for leader election, as NAMESPACE/NAME. `overlay-operator
+                  wait` reads the Lease to check that an operator still updates status.configMaps
+                  and status.files.
                 type: string
               readyReplicas:
                 default: 0
@@ -6105,7 +6132,10 @@ spec:
                 - volumes
                 type: object
               summary:
-                description: "The column STATUS of kubectl get: the reason of Ready, or that of Degraded while both conditions are true."
+                description: >-
+                  The column STATUS of kubectl get. It normally shows the reason of the condition
+                  Ready. If the mesh is ready, but is partitioned or has failed daemons, it shows
+                  the reason of the condition Degraded.
                 type: string
               tls:
                 description: Where the daemons' certificates come from.
@@ -6274,8 +6304,8 @@ spec:
               warnings:
                 description: >-
                   Warnings about things that do not stop the mesh, but are probably mistakes.
-                  These texts are for people. Scripts find the same warnings in findings and
-                  warningDetails.
+                  These texts are for people. In a script, use status.findings and
+                  status.warningDetails instead.
                 items:
                   type: string
                 type: array

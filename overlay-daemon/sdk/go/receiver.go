@@ -60,7 +60,8 @@ func (r httpResponse) stamp() instant {
 }
 
 // receive reads a streamed response ahead of the application, and stamps its lines. It returns once hangUp is called.
-func receive(c *connection, answer httpResponse, hangUp func()) {
+// The caller reads sleptBefore, because the machine may sleep before this goroutine first runs.
+func receive(c *connection, answer httpResponse, sleptBefore time.Duration, hangUp func()) {
 	defer answer.Body.Close()
 	defer hangUp()
 	timer := time.AfterFunc(silence, func() {
@@ -71,7 +72,6 @@ func receive(c *connection, answer httpResponse, hangUp func()) {
 	lines := bufio.NewScanner(timedReader{answer.Body, timer})
 	lines.Buffer(make([]byte, 32<<10), maxLineBytes)
 	lines.Split(scanCompleteLines)
-	sleptBefore := slept()
 	for lines.Scan() {
 		// The timer counts no sleep. These lines would renew the deadline before their doubt is handled.
 		if slept()-sleptBefore >= silence {

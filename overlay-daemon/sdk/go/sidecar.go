@@ -138,7 +138,7 @@ func (s *sidecar) connect(ctx, lifetime context.Context, r request) (*connection
 	}
 	c := newConnection(lifetime, answer.stream.Header, answer.stream.sentAt)
 	context.AfterFunc(c.ctx, hangUp)
-	go receive(c, answer.stream, hangUp)
+	go receive(c, answer.stream, slept(), hangUp)
 	return c, nil
 }
 

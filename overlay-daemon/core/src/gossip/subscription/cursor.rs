@@ -78,7 +78,8 @@ pub struct Cursor {
     topics: Vec<TopicFilter>,
     phase: Phase,
     began_at: Millis,
-    /// Since when the daemon has waited for the unknown origins that it names. That may be before it began.
+    /// A resumed position may name origins that this daemon doesn't know yet. All of them existed at this time, which is
+    /// before `began_at` if an earlier subscription has named them too.
     awaits_origins_since: Millis,
     /// While it is behind, the position in the log of the next entry to read.
     next: u64,

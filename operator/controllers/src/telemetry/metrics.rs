@@ -164,7 +164,10 @@ impl Metrics {
                 .map(|result| (result, requests.with_label_values(&[result.as_str()]))),
             reconcile_duration: register(&registry, Histogram::with_opts(reconcile_duration_options())?)?,
             certificates: counter("overlay_operator_certificates_issued_total", "Issued certificates.")?,
-            tokens: counter("overlay_operator_tokens_issued_total", "Issued capability tokens.")?,
+            tokens: counter(
+                "overlay_operator_tokens_issued_total",
+                "Issued capability tokens. Those of one mesh's daemons count as one.",
+            )?,
             object_losses: counter(
                 "overlay_operator_object_losses_total",
                 "Stops of daemons that may have had the only copy of objects.",

@@ -78,7 +78,7 @@ pub struct Cursor {
     topics: Vec<TopicFilter>,
     phase: Phase,
     began_at: Millis,
-    /// A resumed position may name origins that this daemon doesn't know yet. All of them existed at this time, which is
+    /// When the wait began for the origins that a resumed position names, and that this daemon doesn't know yet. That is
     /// before `began_at` if an earlier subscription has named them too.
     awaits_origins_since: Millis,
     /// While it is behind, the position in the log of the next entry to read.
